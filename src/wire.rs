@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::codec::CodecError;
 pub use crate::base::codec;
+use crate::base::primitives::to_usize;
 use crate::node::{Message, Reply, Request};
 
 /// Version of the frames that this build writes and reads.
@@ -204,7 +205,7 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     };
     let [version, kind, reserved @ ..] = *header;
     let [r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = reserved;
-    let length = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
+    let length = to_usize(u32::from_le_bytes([l0, l1, l2, l3]));
     let expected = u32::from_le_bytes([c0, c1, c2, c3]);
     if version != VERSION {
         return Err(WireError::Version { found: version });

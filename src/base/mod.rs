@@ -7,6 +7,7 @@ pub mod id;
 pub mod knobs;
 pub mod machine;
 pub mod payload;
+pub mod primitives;
 pub mod rng;
 pub mod shared_map;
 pub mod time;

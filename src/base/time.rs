@@ -10,6 +10,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::primitives::saturating_u32;
+
 /// A reading of a driver's monotonic clock, in nanoseconds since that driver's origin.
 ///
 /// The range is 584 years. Arithmetic saturates at both ends.
@@ -83,7 +85,7 @@ impl WallSeconds {
     /// Adds `time`, rounded down to whole seconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, time: Duration) -> WallSeconds {
-        WallSeconds(self.0.saturating_add(u32::try_from(time.as_secs()).unwrap_or(u32::MAX)))
+        WallSeconds(self.0.saturating_add(saturating_u32(time.as_secs())))
     }
 
     /// Returns the Unix timestamp in seconds.

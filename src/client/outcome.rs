@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 
 use crate::application::kv::{self, Refusal};
 use crate::base::id::LogIndex;
+use crate::base::primitives::to_u64;
 use crate::node::Rejection;
 use crate::raft::Position;
 use crate::wire::REQUEST_BYTES_MAX;
@@ -133,13 +134,8 @@ pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// Converts a length in memory to the type of error messages.
-pub(super) fn in_bytes(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
-}
-
 pub(super) fn too_large(length: usize, limit: usize) -> ClientError {
-    Rejection::TooLarge { length: in_bytes(length), limit: in_bytes(limit) }.into()
+    Rejection::TooLarge { length: to_u64(length), limit: to_u64(limit) }.into()
 }
 
 /// Decodes the key-value store's answer to a query.

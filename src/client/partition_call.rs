@@ -7,8 +7,9 @@
 use core::time::Duration;
 
 use super::call::{Attempts, Failure};
-use super::outcome::{ClientError, in_bytes};
+use super::outcome::ClientError;
 use crate::base::id::{NodeId, PartitionId, PeerName};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::{Rejection, Reply};
 use crate::partition::metadata::Refusal;
@@ -155,7 +156,7 @@ impl PartitionCall {
             Err(Failure::Lost(why)) => (why, true),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {
-                let (length, limit) = (in_bytes(length), in_bytes(REQUEST_BYTES_MAX));
+                let (length, limit) = (to_u64(length), to_u64(REQUEST_BYTES_MAX));
                 let error = PartitionRequestError::TooLarge { length, limit };
                 return Some(Err(self.over(Unanswered::Refused(error))));
             }

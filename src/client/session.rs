@@ -24,6 +24,7 @@ use super::lease::LeaseTime;
 use super::outcome::ClientError;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Ticket};
 use crate::node::Reply;
@@ -184,7 +185,7 @@ impl Numbers {
     /// Returns how many answers the session remembers if none is longer than the longest so far.
     fn span(&self) -> u64 {
         let fit = ANSWER_BYTES_MAX / self.answer_bytes.max(1);
-        u64::try_from(fit.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX))).unwrap_or(u64::MAX)
+        to_u64(fit.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX)))
     }
 }
 

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 use super::{ConfigError, positive, wrong};
+use crate::base::primitives::{saturating_u64, to_usize};
 use crate::node::Limits;
 use crate::quic::{ConnectionLimits, MemoryBudget};
 use crate::wire::FRAME_BYTES_MAX;
@@ -24,7 +25,7 @@ macro_rules! keys {
         }
 
         fn read_connections(given: &Given, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
-            let millis = u64::try_from(default.frame_timeout.as_millis()).unwrap_or(u64::MAX);
+            let millis = saturating_u64(default.frame_timeout.as_millis());
             Ok(ConnectionLimits {
                 $($connection: number(stringify!($connection), &given.$connection, default.$connection)?,)*
                 frame_timeout: Duration::from_millis(number("frame_timeout_ms", &given.frame_timeout_ms, millis)?),
@@ -54,8 +55,7 @@ keys! {
 pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, ConfigError> {
     let Some(given) = given else { return Ok(MemoryBudget::MIN) };
     let problem = format!("too small for a node: use at least {} bytes (128 MiB)", MemoryBudget::MIN.bytes());
-    MemoryBudget::new(usize::try_from(given.value).unwrap_or(usize::MAX))
-        .ok_or_else(|| wrong("cluster.memory_bytes", given, &problem))
+    MemoryBudget::new(to_usize(given.value)).ok_or_else(|| wrong("cluster.memory_bytes", given, &problem))
 }
 
 /// Returns the limits on connections.

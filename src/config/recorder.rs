@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 use super::{ConfigError, wrong};
+use crate::base::primitives::to_usize;
 use crate::flight::Payloads;
 use crate::quic::MemoryBudget;
 
@@ -36,7 +37,7 @@ pub(super) fn read(given: &Given, memory: MemoryBudget) -> Result<Option<Recorde
             let problem = format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
             return Err(wrong("cluster.recorder.memory_bytes", line, &problem));
         }
-        Some(line) => usize::try_from(line.value).unwrap_or(usize::MAX),
+        Some(line) => to_usize(line.value),
     };
     let settings = RecorderSettings { bytes, payloads: given.payloads.unwrap_or_default() };
     Ok(given.enabled.unwrap_or(true).then_some(settings))

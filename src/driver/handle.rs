@@ -1,13 +1,14 @@
 //! The queues through which other tasks reach a node.
 
 use core::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::ReplyTo;
 use super::audit::{Audit, Source};
 use crate::application::access::Sender;
+use crate::base::primitives::lock;
 use crate::node::{Caller, Input, Rejection, Reply, Request};
 
 /// Capacity of a queue to the node's task. Senders wait while it is full.
@@ -123,7 +124,7 @@ impl Handle {
         let request = Inbound::Request { from, request, reply_to };
         // Usually the queue has room, and the sender is announced already.
         if let Ok(slot) = self.inbox.try_reserve() {
-            let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+            let announced = lock(&self.announced);
             if announced.as_ref() == Some(sender) {
                 slot.send(request);
                 return None;
@@ -133,7 +134,7 @@ impl Handle {
         for count in 1..=2 {
             let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };
             // The lock keeps other requests from coming between an announcement and its request.
-            let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut announced = lock(&self.announced);
             if *announced.as_ref().unwrap_or(&from.into()) != *sender {
                 if count == 1 {
                     continue;

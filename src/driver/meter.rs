@@ -12,6 +12,7 @@ use metrics::{counter, gauge};
 
 use super::Observer;
 use crate::application::state_machine::StateMachine;
+use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 use crate::node::{Event, LinkState, Node, Output, Problem, Status};
 use crate::partition::replicas::Replicas;
@@ -245,7 +246,7 @@ fn flag(holds: bool) -> f64 {
 
 /// Converts a count for a gauge, which is a float. Counts above 2^32 are capped, but none gets that far.
 fn float(count: usize) -> f64 {
-    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
+    f64::from(saturating_u32(count))
 }
 
 /// Converts a term or an index for a gauge, which is a float. The value is exact up to 2^53.

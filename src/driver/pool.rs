@@ -4,7 +4,9 @@
 
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
+
+use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
 const IDLE_TIME: Duration = Duration::from_secs(5);
@@ -26,7 +28,7 @@ pub(super) struct Pool(Arc<(Mutex<Queue>, Condvar)>);
 impl Pool {
     /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job is dropped.
     pub(super) fn run(&self, job: Job) -> std::io::Result<()> {
-        let mut queue = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = lock(&self.0.0);
         if queue.idle > queue.jobs.len() {
             queue.jobs.push_back(job);
             drop(queue);
@@ -43,18 +45,18 @@ impl Pool {
 
 /// Waits for a job. Returns `None` if the thread is to end.
 fn next((queue, has_changed): &(Mutex<Queue>, Condvar)) -> Option<Job> {
-    let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut queue = lock(&queue);
     queue.idle += 1;
     let waited =
         has_changed.wait_timeout_while(queue, IDLE_TIME, |queue| queue.jobs.is_empty() && !queue.is_closed);
-    let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+    let (mut queue, _) = unpoisoned(waited);
     queue.idle -= 1;
     queue.jobs.pop_front()
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).is_closed = true;
+        lock(&self.0.0).is_closed = true;
         self.0.1.notify_all();
     }
 }

@@ -8,12 +8,13 @@ use core::time::Duration;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::oneshot;
 
 use super::{Handle, Observer};
 use crate::application::state_machine::StateMachine;
+use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::flight::{Key, Payloads, Reason, Ring, Tape};
 use crate::node::{Caller, Event, Halt, Input, Node, Output, Request};
@@ -98,7 +99,7 @@ struct Wanted {
 
 impl Wanted {
     fn list(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        self.by.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.by)
     }
 }
 

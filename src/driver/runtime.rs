@@ -24,11 +24,13 @@ use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Poll, Waker};
 use core::time::Duration;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::Instant;
 use std::{io, panic, thread};
 
 use tokio::runtime::{Builder, Runtime};
+
+use crate::base::primitives::{lock, unpoisoned};
 
 /// Time for which the primary thread may be away before the standby thread runs the tasks.
 const TAKEOVER: Duration = Duration::from_millis(20);
@@ -112,7 +114,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let primary = primary.spawn(move || shared.run_primary(&own))?;
     threads.stand_by(&runtime);
     // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
-    if !threads.state().is_away {
+    if !lock(&threads.state).is_away {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
     // The remaining tasks may be blocked in a DNS lookup.
@@ -149,7 +151,7 @@ impl Threads {
         loop {
             let work = runtime.block_on(poll_fn(|context| {
                 report.take().into_iter().for_each(|report| report());
-                let mut state = self.state();
+                let mut state = lock(&self.state);
                 if state.is_finished {
                     return Poll::Ready(None);
                 }
@@ -166,7 +168,7 @@ impl Threads {
             }));
             let Some(work) = work else { return };
             report = Some(work());
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.is_away = false;
             state.standby.take().into_iter().for_each(Waker::wake);
         }
@@ -175,7 +177,7 @@ impl Threads {
     fn stand_by(&self, runtime: &Runtime) {
         while self.wait_for_takeover() {
             runtime.block_on(poll_fn(|context| {
-                let mut state = self.state();
+                let mut state = lock(&self.state);
                 if state.is_finished || !state.is_away {
                     return Poll::Ready(());
                 }
@@ -187,16 +189,14 @@ impl Threads {
 
     /// Waits until the primary thread has been away for too long. Returns `false` when the future has completed.
     fn wait_for_takeover(&self) -> bool {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         while !state.is_finished {
             state = match state.left_at.and_then(|left_at| TAKEOVER.checked_sub(left_at.elapsed())) {
-                Some(rest) => {
-                    self.has_changed.wait_timeout(state, rest).unwrap_or_else(PoisonError::into_inner).0
-                }
+                Some(rest) => unpoisoned(self.has_changed.wait_timeout(state, rest)).0,
                 None if state.is_away => return true,
                 None => {
                     state.left_at = None;
-                    self.has_changed.wait(state).unwrap_or_else(PoisonError::into_inner)
+                    unpoisoned(self.has_changed.wait(state))
                 }
             };
         }
@@ -204,14 +204,10 @@ impl Threads {
     }
 
     fn finish(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.is_finished = true;
         state.standby.take().into_iter().chain(state.primary.take()).for_each(Waker::wake);
         self.has_changed.notify_one();
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use crate::base::payload::{Cover, Disguise};
+use crate::base::primitives::to_u64;
 use crate::base::rng::Stream;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
@@ -157,7 +158,7 @@ impl Digests {
 }
 
 fn length(bytes: &[u8]) -> [u8; 8] {
-    u64::try_from(bytes.len()).unwrap_or(u64::MAX).to_le_bytes()
+    to_u64(bytes.len()).to_le_bytes()
 }
 
 impl Disguise for Digests {

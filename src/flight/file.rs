@@ -20,6 +20,7 @@ use super::disguise::{Hashes, Key};
 use super::{Flight, Payloads, Reason, Step};
 use crate::base::codec;
 use crate::base::payload::disguised;
+use crate::base::primitives::to_u64;
 use crate::node::Image;
 
 /// Version of the file format. It changes whenever the layout of a node's internal state changes.
@@ -177,7 +178,7 @@ fn hidden<T>(hashes: Option<&Arc<Hashes>>, work: impl FnOnce() -> T) -> T {
 }
 
 fn frame(bytes: &[u8], into: &mut Vec<u8>) {
-    into.extend_from_slice(&u64::try_from(bytes.len()).unwrap_or(u64::MAX).to_le_bytes());
+    into.extend_from_slice(&to_u64(bytes.len()).to_le_bytes());
     into.extend_from_slice(&xxh3_64(bytes).to_le_bytes());
     into.extend_from_slice(bytes);
 }

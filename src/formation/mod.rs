@@ -60,6 +60,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, PeerName, Token};
 use crate::base::machine::Machine;
+use crate::base::primitives::saturating_u64;
 use crate::base::rng::{Seed, Stream};
 use crate::base::time::Instant;
 
@@ -558,7 +559,7 @@ impl Formation {
         for name in self.peers.clone() {
             self.greet(name);
         }
-        let interval = u64::try_from(self.greeting_interval.as_nanos()).unwrap_or(u64::MAX);
+        let interval = saturating_u64(self.greeting_interval.as_nanos());
         let jittered = interval / 2 + self.jitter.below(interval);
         self.greet_at = self.now + Duration::from_nanos(jittered);
         self.greeting_interval = (self.greeting_interval * 2).min(GREETING_INTERVAL_MAX);

@@ -16,7 +16,7 @@
 /// Includes Markdown pages as modules.
 ///
 /// A page defines its links as relative paths, which work on a git host. Markdown uses the first definition of a label, so the
-/// ones in `rustdoc-links.txt` replace them here. `tests/guide.rs` checks both sets.
+/// ones in `rustdoc-links.txt` replace them here. `tests/library/guide.rs` checks both sets.
 macro_rules! chapters {
     ($($name:ident)*) => {$(
         pub mod $name {

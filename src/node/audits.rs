@@ -24,6 +24,7 @@ use super::snapshots::read_back;
 use crate::application::state_machine::RestoreError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Note, TIMERS};
 use crate::raft;
@@ -73,12 +74,12 @@ impl Audits {
     }
 
     pub(super) fn note_command(&mut self, length: usize) {
-        self.size.1 = self.size.1.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
+        self.size.1 = self.size.1.saturating_add(to_u64(length));
     }
 
     /// Notes the length of an encoded state, and warns if followers will soon refuse it.
     pub(super) fn note_length(&mut self, cx: &mut Context, length: usize) {
-        let bytes = u64::try_from(length).unwrap_or(u64::MAX);
+        let bytes = to_u64(length);
         self.size = (bytes, 0);
         if self.is_near_limit(cx) {
             cx.event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });

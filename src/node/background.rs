@@ -12,12 +12,13 @@
 //! recorder and its replay therefore treat it like any other input.
 
 use core::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::requests::origin::Origin;
 use super::{Caller, Input, Request};
 use crate::application::state_machine::Frozen;
 use crate::base::id::{NodeId, RequestId};
+use crate::base::primitives::lock;
 use crate::cluster_state::ledger::write_metadata;
 use crate::partition::controller::Search;
 use crate::partition::metadata::{Command, PlanPart, Shared};
@@ -122,7 +123,7 @@ impl BackgroundJob {
             Work::Plan(search) => submit(search.run()),
             Work::Metadata(metadata) => written(&write_metadata(metadata)),
             Work::Once(once) => {
-                let run = once.run.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let run = lock(&once.run).take();
                 run.map_or_else(|| once.failed.clone(), |run| run(&mut goes_on))
             }
         };

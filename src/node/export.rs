@@ -13,7 +13,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ use super::requests::origin::Origin;
 use super::{Rejection, Reply};
 use crate::base::codec;
 use crate::base::id::{LogIndex, RequestId};
+use crate::base::primitives::{lock, to_usize};
 use crate::base::time::Instant;
 use crate::raft::Position;
 
@@ -70,7 +71,7 @@ impl Exports {
             (ExportRequest::Read(number), Some(session)) => {
                 session.waiting = Some(id);
                 let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
-                let bytes = usize::try_from(bytes.clamp(1, PART_BYTES_MAX)).unwrap_or(1);
+                let bytes = to_usize(bytes.clamp(1, PART_BYTES_MAX));
                 run(cx, key, move |export| export.read(number, bytes));
             }
             (ExportRequest::Read(_) | ExportRequest::End, _) => {
@@ -151,7 +152,7 @@ fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
         has_database: cx.is_on_disk,
     };
     // No job of this export is running, so the lock is free.
-    let mut export = cx.jobs.exports.entry(key).or_default().lock().unwrap_or_else(PoisonError::into_inner);
+    let mut export = lock(cx.jobs.exports.entry(key).or_default());
     export.pin(snapshot.state.clone(), entries);
     Some(source)
 }
@@ -165,7 +166,7 @@ fn run(cx: &mut Context, key: u64, work: impl FnOnce(&mut Export) -> (ExportResu
     let export = Arc::clone(cx.jobs.exports.entry(key).or_default());
     let not_run = extension::with_data(&NodeRequest::Exported(key, ExportResult::NotNow), &[]);
     let work = Work::once(not_run, move |_| {
-        let (result, data) = work(&mut export.lock().unwrap_or_else(PoisonError::into_inner));
+        let (result, data) = work(&mut lock(&export));
         extension::with_data(&NodeRequest::Exported(key, result), &data)
     });
     cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));

@@ -33,6 +33,7 @@ use super::{Event, Request};
 use crate::application::state_machine::stored::{Replica, Report, StateGap, Upkeep};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Interval between rounds of upkeep.
@@ -214,7 +215,7 @@ impl Fetch {
         }
         self.serving.insert(from, number);
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
-        let bytes = usize::try_from(bytes).unwrap_or_default();
+        let bytes = to_usize(bytes);
         let is_latest = cx
             .raft
             .as_ref()
@@ -227,7 +228,7 @@ impl Fetch {
     /// Sends the piece that a job has read.
     pub(super) fn handle_served(&mut self, cx: &mut Context, to: NodeId, piece: Bytes) {
         if let Some(number) = self.serving.remove(&to).filter(|_| !piece.is_empty()) {
-            cx.state_bytes_sent += u64::try_from(piece.len()).unwrap_or_default();
+            cx.state_bytes_sent += to_u64(piece.len());
             self.served.insert(to, number);
             send(cx, to, StateMessage::Piece(number, piece));
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
+use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
 use crate::cluster_state::session::{ClusterTime, Proposal};
@@ -374,11 +375,11 @@ pub(super) fn parts_at(index: u64) -> (Vec<Message>, Snapshot) {
         term: Term::new(3),
         at,
         membership: snapshot.membership.clone(),
-        length: u64::try_from(snapshot.state.len()).unwrap(),
+        length: to_u64(snapshot.state.len()),
         checksum: xxhash_rust::xxh3::xxh3_64(&snapshot.state),
     };
     let parts = snapshot.state.chunks(10).enumerate().map(|(number, bytes)| {
-        let offset = u64::try_from(number * 10).unwrap();
+        let offset = to_u64(number * 10);
         let bytes = Bytes::copy_from_slice(bytes);
         Message::Transfer(SnapshotMessage::Part { parcel: parcel.clone(), offset, bytes })
     });

@@ -11,10 +11,12 @@
 //!
 //! XXH3-64 with seed 0 has been frozen since xxHash 0.8.0; `fmix64` is the finalizer of MurmurHash3. All arithmetic
 //! wraps at 2^64. The result does not depend on the word size, the byte order, or the compiler version.
-//! `tests/placement.rs` checks the functions against test vectors from another implementation.
+//! `tests/library/placement.rs` checks the functions against test vectors from another implementation.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::primitives::saturating_u32;
 
 /// Version of the placement hash, for storing alongside an assignment that was computed with it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -81,7 +83,7 @@ fn fmix64(mut bits: u64) -> u64 {
 
 fn tagged<const N: usize>(tag: [u8; 2], name: &[u8], rest: [u8; N]) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
-    let length = u32::try_from(name.len()).unwrap_or(u32::MAX).to_le_bytes();
+    let length = saturating_u32(name.len()).to_le_bytes();
     if name.len() > SHORT {
         return xxh3_64(&[&tag[..], &length, name, &rest].concat());
     }

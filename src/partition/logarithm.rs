@@ -5,6 +5,8 @@
 //! them. The table is computed at compile time, by repeated squaring, bit by bit. It is part of the hash format: no bit
 //! of it may change.
 
+use crate::base::primitives::to_usize;
+
 /// Number of fractional bits of a logarithm.
 const FRACTION: u32 = 48;
 /// Number of steps in the table.
@@ -62,7 +64,7 @@ pub(super) fn negative_log2(hash: u64) -> u64 {
     }
     // The shift removes the leading one. The rest is the fraction of a number from 1 to below 2.
     let fraction = (hash << zeros) << 1;
-    let step = usize::try_from(fraction >> (u64::BITS - STEP_BITS)).expect("eight bits fit");
+    let step = to_usize(fraction >> (u64::BITS - STEP_BITS));
     let within = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION));
     let rise = u128::from(TABLE[step + 1] - TABLE[step]);
     let line = u64::try_from((rise * within) >> FRACTION).expect("less than one step");

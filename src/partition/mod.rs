@@ -62,7 +62,3 @@ pub mod upkeep;
 pub use self::hash::PlacementVersion;
 pub use self::rendezvous::Rendezvous;
 pub use self::ring::{HashRing, Moved, RackPolicy, RingError, RingNode};
-
-fn size(number: u32) -> usize {
-    usize::try_from(number).expect("a number of 32 bits fits")
-}

@@ -13,6 +13,7 @@ use super::hash;
 use super::metadata::{Metadata, NodeState, PARTITIONS_MAX};
 use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
 use crate::base::id::{NodeId, PartitionId, TopicId};
+use crate::base::primitives::to_u64;
 
 /// Error for new partitions whose replicas cannot be assigned.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -106,7 +107,7 @@ pub fn assign(
     (first, count): (u32, u32),
     replicas: u16,
 ) -> Result<Vec<Vec<NodeId>>, AssignError> {
-    let total = u64::try_from(metadata.partitions()).unwrap_or(u64::MAX).saturating_add(u64::from(count));
+    let total = to_u64(metadata.partitions()).saturating_add(u64::from(count));
     if usize::try_from(total).is_ok_and(|total| total > PARTITIONS_MAX) {
         return Err(AssignError::TooMany(total));
     }
@@ -116,7 +117,7 @@ pub fn assign(
         return Err(AssignError::TooFewNodes { replicas, nodes: nodes.len() });
     }
     for node in &mut nodes {
-        node.burden = u64::try_from(metadata.partitions_of(node.id).count()).unwrap_or(u64::MAX);
+        node.burden = to_u64(metadata.partitions_of(node.id).count());
     }
     let placement = |number| Placement {
         partition: PartitionId { topic: TopicId::new(0), number },

@@ -3,9 +3,11 @@
 //! It replaces tokio's `watch` channel, which spreads its receivers over several wait lists at random. The order in which
 //! they wake would differ between two runs of the same seed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+
+use crate::base::primitives::lock;
 
 /// A value that all clones share.
 #[derive(Clone, Debug, Default)]
@@ -17,11 +19,11 @@ impl<T: Clone> Signal<T> {
     }
 
     pub(super) fn get(&self) -> T {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0.0).clone()
     }
 
     pub(super) fn set(&self, value: T) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = value;
+        *lock(&self.0.0) = value;
         self.0.1.notify_waiters();
     }
 

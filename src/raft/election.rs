@@ -32,6 +32,7 @@ use raft::{RawNode, StateRole};
 use serde::{Deserialize, Serialize};
 
 use super::log::Log;
+use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
 use crate::base::rng::{Seed, Stream};
 use crate::base::time::Instant;
 
@@ -116,7 +117,7 @@ impl ElectionClock {
     pub(super) fn note_ballot_is_durable(&mut self, now: Instant) {
         let Some(began) = self.sync.began.take() else { return };
         let twice = in_ticks(now.saturating_since(began)).min(self.range.end * SYNC_TIMEOUTS_MAX) * 2;
-        let drawn = u64::try_from(self.timeout).unwrap_or_default().saturating_sub(self.range.start);
+        let drawn = to_u64(self.timeout).saturating_sub(self.range.start);
         self.sync.awaited_until = now + ticks(twice + twice * drawn / (self.range.end - self.range.start));
     }
 
@@ -188,8 +189,7 @@ impl ElectionClock {
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
     fn forgive_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
-        let (due, heartbeat) =
-            (self.due_ticks(now), u64::try_from(raw.raft.heartbeat_timeout()).unwrap_or(u64::MAX));
+        let (due, heartbeat) = (self.due_ticks(now), to_u64(raw.raft.heartbeat_timeout()));
         if raw.raft.state == StateRole::Leader && (heartbeat..self.range.end).contains(&due) {
             self.ticked_until = self.ticked_until + ticks(due - heartbeat);
         }
@@ -202,7 +202,7 @@ impl ElectionClock {
 
     /// Returns the time of the last periodic heartbeat of this leader.
     pub(super) fn last_heartbeat(&self, raw: &RawNode<Log>) -> Instant {
-        let elapsed = u64::try_from(raw.raft.heartbeat_elapsed()).unwrap_or(u64::MAX);
+        let elapsed = to_u64(raw.raft.heartbeat_elapsed());
         self.ticked_until - ticks(elapsed)
     }
 
@@ -230,23 +230,23 @@ impl ElectionClock {
 
     fn due_ticks(&self, now: Instant) -> u64 {
         let due_ticks = now.saturating_since(self.ticked_until).as_nanos() / TICK.as_nanos();
-        u64::try_from(due_ticks).unwrap_or(u64::MAX)
+        saturating_u64(due_ticks)
     }
 
     fn draw(&mut self, raw: &mut RawNode<Log>) {
         let timeout = self.stream.between(self.range.start, self.range.end);
-        self.timeout = usize::try_from(timeout).expect("timeouts are bounded by the configuration");
+        self.timeout = to_usize(timeout);
         raw.raft.set_randomized_election_timeout(self.timeout);
     }
 }
 
 /// Converts a duration into whole ticks, rounded up.
 pub(super) fn in_ticks(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos().div_ceil(TICK.as_nanos())).unwrap_or(u64::MAX)
+    saturating_u64(time.as_nanos().div_ceil(TICK.as_nanos()))
 }
 
 fn ticks(count: u64) -> Duration {
-    TICK.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+    TICK.saturating_mul(saturating_u32(count))
 }
 
 fn standing(raw: &RawNode<Log>) -> (u64, StateRole, u64) {
@@ -265,5 +265,5 @@ fn ticks_until_event(raw: &RawNode<Log>) -> Option<u64> {
     } else {
         return None;
     };
-    Some(u64::try_from(left).unwrap_or(u64::MAX).max(1))
+    Some(to_u64(left).max(1))
 }

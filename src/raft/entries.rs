@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::message::Entry;
 use crate::base::effort;
+use crate::base::primitives::to_u64;
 
 /// Number of entries in a full chunk.
 const CHUNK: usize = 256;
@@ -60,7 +61,7 @@ impl Chunk {
 /// Returns the memory that an entry takes, in bytes.
 pub(super) fn length_of(entry: &eraftpb::Entry) -> u64 {
     let length = entry.data.len() + entry.context.len() + size_of::<eraftpb::Entry>();
-    u64::try_from(length).unwrap_or(u64::MAX)
+    to_u64(length)
 }
 
 impl Clone for Entries {
@@ -119,7 +120,7 @@ impl Entries {
         }
         let fitting = end - start;
         // A copy of this list may have other chunks, and must count as much work.
-        effort::spend(u64::try_from(fitting.min(2 * CHUNK) + fitting / CHUNK).unwrap_or(u64::MAX));
+        effort::spend(to_u64(fitting.min(2 * CHUNK) + fitting / CHUNK));
         fitting
     }
 

@@ -21,6 +21,7 @@ use super::message::{Entry, HardState, Position, Snapshot};
 use super::{Recovered, RecoveryError};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
+use crate::base::primitives::{to_u64, to_usize};
 
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
 const ENTRIES_PER_STEP: usize = 4096;
@@ -135,7 +136,7 @@ impl Log {
     pub(super) fn compact(&mut self, end: LogIndex) {
         assert!(end <= self.snapshot_at.index, "a snapshot stands for what is forgotten");
         let count = end.value().saturating_sub(self.start.index.value());
-        let count = usize::try_from(count).unwrap_or(usize::MAX).min(self.entries.len());
+        let count = to_usize(count).min(self.entries.len());
         let Some(last) = count.checked_sub(1).and_then(|last| self.entries.get(last)) else { return };
         self.start = Position { index: LogIndex::new(last.index), term: Term::new(last.term) };
         self.entries.forget(count);
@@ -144,8 +145,8 @@ impl Log {
     /// Returns how many of the last `count` entries up to `end` fit into `bytes`.
     pub(super) fn fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
         let end = self.offset(end.value() + 1).unwrap_or_default();
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        u64::try_from(self.entries.fitting(end, count, bytes)).unwrap_or(u64::MAX)
+        let count = to_usize(count);
+        to_u64(self.entries.fitting(end, count, bytes))
     }
 
     /// Replaces the whole log by a snapshot.
@@ -184,7 +185,7 @@ impl Log {
     /// The first entry is returned whatever its size.
     pub(super) fn read(&self, from: LogIndex, to: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
         let skip = from.value().saturating_sub(self.first());
-        let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+        let skip = to_usize(skip);
         let wanted = self.entries.from(skip).take_while(|entry| entry.index <= to.value()).take(limit);
         let mut taken = 0_usize;
         let mut fits = |entry: &Entry| {
@@ -197,7 +198,7 @@ impl Log {
 
     /// Returns the changes of the membership in `from..=to` that are in memory.
     pub(super) fn changes(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = Entry> {
-        let skip = usize::try_from(from.value().saturating_sub(self.first())).unwrap_or(usize::MAX);
+        let skip = to_usize(from.value().saturating_sub(self.first()));
         let wanted = self.entries.from(skip).take_while(move |entry| entry.index <= to.value());
         let changes = wanted.filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal);
         changes.cloned().map(Entry::from_raft)
@@ -283,7 +284,7 @@ impl Storage for Log {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.
             let length = raft::util::entry_approximate_size(entry);
-            bytes = bytes.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
+            bytes = bytes.saturating_add(to_u64(length));
             if bytes > bytes_max {
                 break;
             }

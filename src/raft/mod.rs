@@ -83,6 +83,7 @@ use self::promise::Promise;
 use self::read::ReadRounds;
 use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine;
+use crate::base::primitives::to_usize;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 
@@ -517,9 +518,7 @@ impl fmt::Debug for Raft {
 }
 
 fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft::Config {
-    let ticks = |time: Duration| {
-        usize::try_from(election::in_ticks(time)).expect("a validated time is below an hour")
-    };
+    let ticks = |time: Duration| to_usize(election::in_ticks(time));
     let shortest = ticks(timing.election_timeout.start);
     raft::Config {
         id: id.value(),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReadyNumber;
 use super::message::Position;
+use crate::base::primitives::{to_u64, to_usize};
 
 /// The `Ready`s that raft-rs has returned and that are not known to be durable.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -34,7 +35,7 @@ impl Outstanding {
     /// Returns the number of that `Ready` in raft-rs, or 0 if it is older than all that raft-rs knows.
     pub(super) fn settle(&mut self, number: ReadyNumber) -> u64 {
         let later = self.last.saturating_sub(number.0);
-        let left = usize::try_from(later).unwrap_or(usize::MAX);
+        let left = to_usize(later);
         self.ends.drain(..self.ends.len().saturating_sub(left));
         self.last_there.saturating_sub(later)
     }
@@ -47,7 +48,7 @@ impl Outstanding {
     /// Returns the same `Ready`s for a new raft-rs that has returned one more `Ready` than these, and no
     /// others.
     pub(super) fn renumbered(&self) -> Outstanding {
-        let handed_out = u64::try_from(self.ends.len()).unwrap_or(u64::MAX);
+        let handed_out = to_u64(self.ends.len());
         Outstanding { last_there: handed_out.saturating_add(1), ..self.clone() }
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod segments;
 pub(crate) mod starting;
 
 use crate::base::id::{ClusterName, NodeId, PartitionId};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::{WALL_ORIGIN_UNIX, WallSeconds};
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Logs, Read};
@@ -284,5 +285,5 @@ impl StorageError {
 #[expect(clippy::disallowed_types, reason = "this is the clock of the system")]
 pub(crate) fn system_time() -> WallSeconds {
     let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    WallSeconds(u32::try_from(since.saturating_sub(WALL_ORIGIN_UNIX)).unwrap_or(u32::MAX))
+    WallSeconds(saturating_u32(since.saturating_sub(WALL_ORIGIN_UNIX)))
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::logarithm::{self, ONE};
 use super::message::METADATA_MAX;
 use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
 
 /// Minimum protocol period.
 const PERIOD_MIN: Duration = Duration::from_millis(10);
@@ -218,8 +219,8 @@ impl Timing {
             ("suspicion_alpha", self.suspicion_alpha),
             ("suspicion_beta", self.suspicion_beta),
             ("retransmit", self.retransmit),
-            ("helpers", u32::try_from(self.helpers).unwrap_or(u32::MAX)),
-            ("gossip_fanout", u32::try_from(self.gossip_fanout).unwrap_or(u32::MAX)),
+            ("helpers", saturating_u32(self.helpers)),
+            ("gossip_fanout", saturating_u32(self.gossip_fanout)),
         ];
         if let Some((name, count)) = counts.into_iter().find(|(_, count)| *count > COUNT_MAX) {
             return Err(ConfigError::TooMany { name, count });
@@ -233,7 +234,7 @@ impl Timing {
     /// Returns the shortest suspicion timeout in a cluster of `n` members.
     pub(super) fn suspicion_shortest(&self, n: usize) -> Duration {
         self.suspicion_min.unwrap_or_else(|| {
-            let factor = u64::from(self.suspicion_alpha) * logarithm::log10(wide(n)).max(ONE);
+            let factor = u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(n)).max(ONE);
             scale(self.period, factor)
         })
     }
@@ -246,20 +247,20 @@ impl Timing {
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
     pub(super) fn confirmations(&self, n: usize) -> usize {
-        let wanted = usize::try_from(self.suspicion_alpha.saturating_sub(2)).unwrap_or(0);
+        let wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
         let wanted = wanted.min(CONFIRMATIONS_MAX);
         if n.saturating_sub(2) < wanted { 0 } else { wanted }
     }
 
     /// Returns how many times an update is sent in a cluster of `n` members.
     pub(super) fn retransmissions(&self, n: usize) -> u8 {
-        let times = self.retransmit * logarithm::digits(wide(n));
+        let times = self.retransmit * logarithm::digits(to_u64(n));
         u8::try_from(times.clamp(1, 60)).expect("it is at most 60")
     }
 
     /// Returns the interval between table comparisons in a cluster of `n` members. It grows with the cluster.
     pub(super) fn sync_every(&self, n: usize) -> Duration {
-        let rounds = if n <= 32 { 0 } else { logarithm::log2(wide(n) - 1) / ONE + 1 };
+        let rounds = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
         let factor = rounds.saturating_sub(4).max(1);
         self.sync_interval * u32::try_from(factor).unwrap_or(1)
     }
@@ -318,14 +319,10 @@ pub enum IdConflictPolicy {
     Report,
 }
 
-pub(super) fn wide(n: usize) -> u64 {
-    u64::try_from(n).unwrap_or(u64::MAX)
-}
-
 /// Multiplies `duration` by a fixed-point factor.
 pub(super) fn scale(duration: Duration, factor: u64) -> Duration {
-    let nanos = u128::from(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
-    Duration::from_nanos(u64::try_from((nanos * u128::from(factor)) >> 16).unwrap_or(u64::MAX))
+    let nanos = u128::from(saturating_u64(duration.as_nanos()));
+    Duration::from_nanos(saturating_u64((nanos * u128::from(factor)) >> 16))
 }
 
 #[cfg(test)]

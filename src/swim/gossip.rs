@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::member::State;
 use super::table::{Place, Table};
+use crate::base::primitives::to_usize;
 
 /// Number of lists per class. The maximum number of transmissions of an update is below it.
 const LISTS: usize = 64;
@@ -105,7 +106,7 @@ impl News {
         for class in [BAD, GOOD] {
             let mut occupied = self.occupied[class];
             while occupied != 0 {
-                let sent = usize::try_from(occupied.trailing_zeros()).expect("a bit's number fits");
+                let sent = to_usize(occupied.trailing_zeros());
                 occupied &= occupied - 1;
                 let mut at = self.lists[class][sent].head;
                 while let Some(place) = at {

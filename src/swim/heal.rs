@@ -18,6 +18,7 @@ use super::send::FirstItem;
 use super::state::Healing;
 use super::{Lifecycle, Output, Swim, Target, random_part};
 use crate::base::id::NodeId;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Each of n members makes an attempt with a probability of `TRIES / n`.
@@ -68,7 +69,7 @@ impl Swim {
             (0..ALONE_TRIES).for_each(|_| self.try_one());
             return;
         }
-        let n = u64::try_from(self.table.size()).expect("a size fits");
+        let n = to_u64(self.table.size());
         if self.draws.heal.chance(TRIES.min(n), n) {
             self.try_one();
         }
@@ -83,16 +84,16 @@ impl Swim {
         let seeds = &self.joining.seeds;
         let lost: Vec<usize> = (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
         if !lost.is_empty() && (self.table.dead().is_empty() || self.draws.heal.chance(1, 2)) {
-            let bound = u64::try_from(lost.len()).expect("a length fits");
-            let chosen = usize::try_from(self.draws.heal.below(bound)).expect("below a length");
+            let bound = to_u64(lost.len());
+            let chosen = to_usize(self.draws.heal.below(bound));
             self.try_seed(lost[chosen]);
             return;
         }
         // Members that died recently are more likely to be back, so they get half of the other attempts.
         let recently = self.tombstones.recently_dead(self.now, self.config.timing.recently_dead * RECENTLY);
         if recently > 0 && self.draws.heal.chance(1, 2) {
-            let bound = u64::try_from(recently).expect("a length fits");
-            let chosen = usize::try_from(self.draws.heal.below(bound)).expect("below a length");
+            let bound = to_u64(recently);
+            let chosen = to_usize(self.draws.heal.below(bound));
             let id = self.tombstones.recent(chosen).filter(|id| self.is_dead(*id));
             if let Some(to) = id.and_then(|id| self.target_of(id)) {
                 self.call_back(to);

@@ -9,6 +9,7 @@ use super::message::{Body, Kind};
 use super::send::FirstItem;
 use super::state::LeaveState;
 use super::{Event, Lifecycle, Swim};
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 
 /// Number of acks that are enough.
@@ -45,7 +46,7 @@ impl Swim {
 
     /// Runs one round: sends the announcement to some random members, unless there are enough acks.
     fn announce_leave(&mut self) {
-        let count = usize::try_from(self.table.size().ilog2()).unwrap_or(ACKS).max(ACKS);
+        let count = to_usize(self.table.size().ilog2()).max(ACKS);
         let needed = ACKS.min(self.table.live().len());
         let interval = self.config.timing.gossip_interval;
         let Some(leave_state) = &mut self.leave_state else { return };

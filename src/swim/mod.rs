@@ -92,6 +92,7 @@ use self::state::{
 use self::table::{Place, Table};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
+use crate::base::primitives::{saturating_u32, saturating_u64};
 use crate::base::rng::{Seed, Stream};
 use crate::base::time::Instant;
 
@@ -358,7 +359,7 @@ impl Swim {
 
     /// Returns the driver's time in whole seconds, the resolution of the table.
     fn second(&self) -> u32 {
-        u32::try_from(self.now.as_nanos() / 1_000_000_000).unwrap_or(u32::MAX)
+        saturating_u32(self.now.as_nanos() / 1_000_000_000)
     }
 
     fn period(&self) -> Duration {
@@ -525,6 +526,6 @@ const STALL_MIN: Duration = Duration::from_millis(50);
 
 /// Returns a random duration in `0..whole`.
 fn random_part(draws: &mut Stream, whole: Duration) -> Duration {
-    let nanos = u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX).max(1);
+    let nanos = saturating_u64(whole.as_nanos()).max(1);
     Duration::from_nanos(draws.below(nanos))
 }

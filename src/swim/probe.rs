@@ -28,6 +28,7 @@ use super::send::FirstItem;
 use super::state::{Cause, HEARD_MAX, Probe, Probing, Purpose, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
 use crate::base::id::NodeId;
+use crate::base::primitives::{saturating_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum of the health score, for a very slow member.
@@ -85,7 +86,7 @@ impl Probing {
     }
 
     fn note_round_trip(&mut self, sample: Duration) {
-        let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
+        let sample = saturating_u64(sample.as_nanos());
         let trip = self.round_trip.get_or_insert(RoundTrip { smoothed: sample, variation: sample / 2 });
         let difference = trip.smoothed.abs_diff(sample);
         trip.variation = trip.variation - trip.variation / 4 + difference / 4;
@@ -228,7 +229,7 @@ impl Swim {
         {
             // Helpers that have sent a nack are moved to the front. So each counts once, and a later ack
             // through it is still accepted.
-            let said = usize::try_from(probe.nacks).unwrap_or(position);
+            let said = to_usize(probe.nacks);
             if position >= said {
                 probe.helpers.swap(position, said);
                 probe.nacks += 1;

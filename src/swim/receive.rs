@@ -12,6 +12,7 @@ use super::send::FirstItem;
 use super::state::{CLASSES, Effect, RateLimit};
 use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
+use crate::base::primitives::to_usize;
 
 /// Maximum size of a received datagram in bytes.
 const RECEIVED_MAX: usize = 65_000;
@@ -31,7 +32,7 @@ impl RateLimit {
 
     /// Counts `cost` datagrams for `peer`. Returns whether they are within the limit.
     pub(super) fn admits(&mut self, peer: NodeId, cost: u16) -> bool {
-        let class = usize::try_from(peer.value() & 0xffff).expect("a class fits") % CLASSES;
+        let class = to_usize(peer.value() & 0xffff) % CLASSES;
         self.spent[class] = self.spent[class].saturating_add(cost);
         self.spent[class] <= PER_PERIOD_MAX
     }

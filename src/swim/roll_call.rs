@@ -17,7 +17,6 @@
 //! it has been silent counts toward its timeout. The pings are heal pings, which every release answers, and which do not
 //! use up the transmissions of queued updates.
 
-use super::config::wide;
 use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
 use super::member::State;
 use super::message::{Body, Kind};
@@ -26,6 +25,7 @@ use super::state::{Pass, RollCall, Silence};
 use super::table::Place;
 use super::{Epoch, Swim};
 use crate::base::id::NodeId;
+use crate::base::primitives::{saturating_u32, to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Number of members in the first batch. Later batches double the number of members called so far.
@@ -88,7 +88,7 @@ impl Swim {
             return;
         }
         let places = self.table.places();
-        let mut draw = || usize::try_from(self.draws.roll_call.below(wide(places))).expect("below a length");
+        let mut draw = || to_usize(self.draws.roll_call.below(to_u64(places)));
         let (position, mut stride) = (draw(), draw());
         while greatest_common_divisor(stride, places) != 1 {
             stride += 1;
@@ -146,8 +146,7 @@ impl Swim {
         silence.pings += 1;
         let rounds =
             self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS - 1));
-        let pause =
-            if silence.pings < PINGS { u32::try_from(rounds).unwrap_or(u32::MAX) } else { LAST_WAIT_ROUNDS };
+        let pause = if silence.pings < PINGS { saturating_u32(rounds) } else { LAST_WAIT_ROUNDS };
         silence.due = self.roll_call.round.saturating_add(pause.max(1));
         let id = self.table.entry(place).id();
         self.roll_call.silent.insert(id, silence);

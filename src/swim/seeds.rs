@@ -9,10 +9,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::config::wide;
 use super::member::Compact;
 use super::table::Table;
 use crate::base::id::{NodeId, PeerName};
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
 
@@ -127,8 +127,7 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
 fn sample(mut addresses: Vec<SocketAddr>, count: usize, draws: &mut Stream) -> Vec<SocketAddr> {
     if addresses.len() > count {
         for position in 0..count {
-            let offset =
-                usize::try_from(draws.below(wide(addresses.len() - position))).expect("below a length");
+            let offset = to_usize(draws.below(to_u64(addresses.len() - position)));
             addresses.swap(position, position + offset);
         }
         addresses.truncate(count);

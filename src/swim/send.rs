@@ -17,6 +17,7 @@ use super::state::Sender;
 use super::table::{Place, Table};
 use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_part};
 use crate::base::id::NodeId;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum number of buffers that are kept for reuse: slightly more than one step can need.
@@ -106,7 +107,7 @@ impl Swim {
         }
         let bytes = writer.finish();
         self.stats.sent += 1;
-        self.stats.sent_bytes += u64::try_from(bytes.len()).unwrap_or_default();
+        self.stats.sent_bytes += to_u64(bytes.len());
         self.outputs.push(Output::Datagram { to, bytes });
     }
 
@@ -269,8 +270,8 @@ impl Swim {
         if total == 0 {
             return None;
         }
-        let bound = u64::try_from(total).expect("a length fits");
-        let chosen = usize::try_from(self.draws.gossip.below(bound)).expect("below a length");
+        let bound = to_u64(total);
+        let chosen = to_usize(self.draws.gossip.below(bound));
         match self.table.live().get(chosen) {
             Some(place) => Some(self.target_at(*place)),
             None => self.target_of(self.tombstones.recent(chosen - self.table.live().len())?),

@@ -33,13 +33,14 @@ use super::member::State;
 use super::state::{ACCUSERS_MAX, Cause, Slab, Suspicion, Suspicions, TimeoutRange};
 use super::table::Place;
 use crate::base::id::NodeId;
+use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 
 impl TimeoutRange {
     /// Creates a range from `shortest` to `longest`. Up to `confirmations` accusers after the first shorten the
     /// timeout.
     pub(super) fn new(shortest: Duration, longest: Duration, confirmations: usize) -> TimeoutRange {
-        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let millis = |time: Duration| saturating_u32(time.as_millis());
         let confirmations = u8::try_from(confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
         TimeoutRange { shortest_ms: millis(shortest), longest_ms: millis(longest), confirmations }
     }
@@ -61,7 +62,7 @@ const MANY: usize = 3;
 /// Returns the milliseconds from `began` to `until`, rounded up.
 fn millis_until(began: Instant, until: Instant) -> NonZeroU32 {
     let millis = until.saturating_since(began).as_nanos().div_ceil(1_000_000);
-    NonZeroU32::new(u32::try_from(millis).unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN)
+    NonZeroU32::new(saturating_u32(millis)).unwrap_or(NonZeroU32::MIN)
 }
 
 impl Suspicion {

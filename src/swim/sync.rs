@@ -40,6 +40,7 @@ use super::state::{Purpose, Syncing};
 use super::table::{BUCKETS, Place};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 
 /// Maximum number of entries in one answer. The rest is compared next time.
@@ -186,7 +187,7 @@ impl Swim {
         let (mut buckets, mut known) = (Vec::new(), Vec::new());
         if theirs.len() == BUCKETS {
             // The first bucket is random, so that entries that do not fit are compared another time.
-            let first = usize::try_from(self.draws.heal.below(256)).expect("a bucket fits");
+            let first = to_usize(self.draws.heal.below(256));
             let ours = self.table.buckets();
             for bucket in (0..BUCKETS).map(|step| (first + step) % BUCKETS) {
                 if theirs[bucket] == ours[bucket] {

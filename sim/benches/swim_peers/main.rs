@@ -51,7 +51,7 @@ fn quiet(members: usize) -> [f64; 2] {
 
 /// B10: seconds until whole again after a minute in halves, and who was declared dead meanwhile.
 fn merge(members: usize) -> [String; 2] {
-    let ours = gates::merge(members, 60, 1);
+    let ours = theory::merge(members, 60, 1);
     let mut world = FocaWorld::new(members, 1);
     world.run_for(Duration::from_secs(3));
     (0..members / 2).for_each(|slot| world.sides[slot] = 1);
@@ -98,7 +98,7 @@ fn crash(members: usize) -> [String; 2] {
         let mut world = World::new(Setting::new(members, seed));
         world.run_for(before);
         world.crash(1);
-        let is_known = |world: &World| gates::is_dead_to_all(world, 1);
+        let is_known = |world: &World| theory::is_dead_to_all(world, 1);
         let took = world.run_until_done(Duration::from_millis(50), Duration::from_secs(MOST), is_known);
         ours.push(took.map_or(f64::INFINITY, |took| took.as_secs_f64()));
         let mut world = FocaWorld::new(members, seed);
@@ -116,7 +116,7 @@ fn crash(members: usize) -> [String; 2] {
 
 /// B6: a newcomer knows all.
 fn join(members: usize) -> [String; 2] {
-    let join = gates::join(members, 1);
+    let join = theory::join(members, 1);
     let mut world = FocaWorld::new(members, 2);
     world.run_for(Duration::from_secs(3));
     let config = foca::Config::new_lan(NonZeroU32::new(members as u32).expect("some members"));
@@ -132,7 +132,7 @@ fn join(members: usize) -> [String; 2] {
 /// B9: live members declared dead, a node and hour, at a loss of so many percent.
 fn false_deaths(loss_percent: u64) -> [String; 2] {
     const HOURS: u64 = 3;
-    let ours = gates::false_deaths(100, loss_percent, HOURS, 1).measured;
+    let ours = theory::false_deaths(100, loss_percent, HOURS, 1).measured;
     let mut world = FocaWorld::new(100, 1);
     world.run_for(Duration::from_secs(3));
     world.loss_ppm = loss_percent * 10_000;

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::time::Instant;
 
+use rivven_cluster::primitives::lock;
 use rivven_sim::components::{Component, Counts};
-use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::kit::search::{each_seed, processors};
 
 use super::hunt::one_by_one;

@@ -1,5 +1,6 @@
 //! `explore`: tries every order of events in a small world.
 
+use rivven_cluster::primitives::to_usize;
 use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
@@ -63,7 +64,7 @@ fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
     if arguments.hunt {
         let count = u64::try_from(budgets.len()).map_err(|error| error.to_string())?;
         return one_by_one(1, count, |number| {
-            let place = usize::try_from(number - 1).expect("a few");
+            let place = to_usize(number - 1);
             explore(&world(budgets[place]), arguments.states).violation.map(|(_, text)| text)
         });
     }

@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use rivven_cluster::primitives::lock;
 use rivven_sim::checkers::Rule;
 use rivven_sim::cluster::search::shrink::shrink;
 use rivven_sim::cluster::search::sweep::{Order, sweep};
 use rivven_sim::kit::faults::FaultKind;
-use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::kit::search::processors;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::world::{Options, run as run_scenario};

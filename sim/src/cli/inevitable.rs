@@ -4,10 +4,10 @@ use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::primitives::lock;
 use rivven_sim::checkers::Rule;
 use rivven_sim::cluster::search::inevitable;
 use rivven_sim::kit::report::Picture;
-use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options};

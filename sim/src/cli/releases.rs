@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use rivven_cluster::primitives::lock;
 use rivven_sim::cluster::releases::{Release, upgrade};
 use rivven_sim::cluster::search::sweep::each_seed;
-use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::kit::search::processors;
 use rivven_sim::world::{Options, run as run_scenario};
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::primitives::lock;
 use rivven_sim::checkers::Rule;
 use rivven_sim::kit::report::{Caption, Picture, Verdict, html};
-use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::kit::trace::Trace;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::world::{self, Options, Report};

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use clap::ValueEnum;
+use rivven_cluster::primitives::saturating_u32;
 use rivven_sim::components::swim::chaos;
 use rivven_sim::components::swim::theory::{
     self, Gate, detection, dissemination, false_deaths, false_suspicions, join, lifeguard, merge, pause,
@@ -135,7 +136,7 @@ fn speed(members: usize, seed: u64) -> Gate {
         seconds += 10.0;
     }
     let took = began.elapsed().as_secs_f64();
-    let per_period = took * 1e6 / seconds / f64::from(u32::try_from(members).unwrap_or(u32::MAX));
+    let per_period = took * 1e6 / seconds / f64::from(saturating_u32(members));
     Gate {
         name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),

@@ -7,12 +7,12 @@
 use std::fmt;
 use std::io::Write;
 
+use rivven_cluster::primitives::lock;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use super::record::Record;
 use crate::kit::report::{Picture, SharedPicture};
-use crate::kit::runtime::lock::lock;
 
 /// Format of the trace. It is the first part of the hash, so a new format changes every hash.
 pub const TRACE_FORMAT: u64 = 3;

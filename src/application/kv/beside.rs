@@ -11,6 +11,7 @@ use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
 use crate::base::id::LogIndex;
+use crate::base::primitives::{to_u64, to_usize};
 
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
 const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
@@ -304,7 +305,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             let length_at = bytes.len();
             bytes.put_bytes(0, LENGTH_BYTES);
             map.append_to(bytes);
-            let length = u64::try_from(bytes.len() - length_at - LENGTH_BYTES).unwrap_or(u64::MAX);
+            let length = to_u64(bytes.len() - length_at - LENGTH_BYTES);
             bytes[length_at..length_at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
             machine.append_to(bytes);
         })
@@ -393,7 +394,7 @@ fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
     let torn = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
     let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
     let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
-    let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
+    let length = to_usize(u64::from_le_bytes(*length));
     rest.split_at_checked(length).ok_or_else(torn)
 }
 

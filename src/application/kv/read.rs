@@ -15,6 +15,7 @@ use super::{ENTRY_BYTES, KeyValue, SYSTEM_PREFIX};
 use crate::application::history::Change;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 
 /// Lowest key that sorts after all system keys.
 const SYSTEM_END: &[u8] = b"rivven0";
@@ -25,7 +26,7 @@ impl KeyValue {
             Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
             Query::Count(range) => {
                 let count = self.count(range);
-                encode_answer(&Ok(u64::try_from(count).unwrap_or(u64::MAX)))
+                encode_answer(&Ok(to_u64(count)))
             }
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
             Query::Watch { range, after } => encode_answer(&self.changes(range, seen.max(*after))),

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::application::history::{CHANGE_BYTES_MAX, Change, Compacted};
+use crate::base::primitives::{to_u64, to_usize};
 
 const MEBIBYTE: usize = 1024 * 1024;
 
@@ -223,7 +224,7 @@ fn rejected_transaction_changes_nothing() {
     assert_eq!(log.refused(None, &delete_all), Refusal::TooManyKeys);
     log.transact(&Transaction::new().then(Operation::delete("many/0"))).unwrap();
     let deleted = log.transact(&delete_all).unwrap().outcomes.pop();
-    assert_eq!(deleted, Some(Outcome::Deleted(u64::try_from(DELETED_MAX).unwrap())));
+    assert_eq!(deleted, Some(Outcome::Deleted(to_u64(DELETED_MAX))));
 }
 
 #[test]
@@ -597,7 +598,7 @@ impl Model {
 
     /// Returns the index of the next command, or of the one in progress.
     fn index(&self) -> LogIndex {
-        LogIndex::new(u64::try_from(self.states.len()).unwrap())
+        LogIndex::new(to_u64(self.states.len()))
     }
 
     fn end_command(&mut self) {
@@ -623,7 +624,7 @@ impl Model {
         let wanted = self.state.iter().filter(|(key, entry)| is_wanted(key, entry));
         let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).collect();
         keys.iter().for_each(|key| drop(self.set(key, None)));
-        u64::try_from(keys.len()).unwrap()
+        to_u64(keys.len())
     }
 
     fn meets(&self, key: &Bytes, test: &Test) -> bool {
@@ -686,7 +687,7 @@ impl Model {
 
     fn scan(&self, scan: &Scan) -> Page {
         let at = scan.at.unwrap_or(self.index());
-        let state = self.states.get(usize::try_from(at.value()).unwrap()).unwrap_or(&self.state);
+        let state = self.states.get(to_usize(at.value())).unwrap_or(&self.state);
         let mut entries: Vec<(Bytes, Entry)> = state.clone().into_iter().collect();
         entries.retain(|(key, _)| has(self.is_recent, &scan.range, key));
         let rest = entries.split_off(scan.limit.max(1).min(entries.len()));
@@ -819,7 +820,7 @@ proptest! {
         for range in ranges {
             let count = model.state.keys().filter(|key| has(&range, key)).count();
             let counted: u64 = log.ask(&Query::Count(range.clone())).unwrap();
-            prop_assert_eq!(counted, u64::try_from(count).unwrap());
+            prop_assert_eq!(counted, to_u64(count));
             if let Some(began) = model.began {
                 let expected = model.changes.iter().filter(|change| has(&range, &change.key));
                 let expected: Vec<Change<Entry>> = expected.cloned().collect();

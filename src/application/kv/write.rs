@@ -15,6 +15,7 @@ use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 use crate::base::shared_map::SharedMap;
 
 /// Lower bound for the size limit of the history, in bytes.
@@ -73,7 +74,7 @@ impl KeyValue {
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
-                    let count = u64::try_from(keys.len()).unwrap_or(u64::MAX);
+                    let count = to_u64(keys.len());
                     keys.into_iter().for_each(|key| drop(self.set(key, None)));
                     Outcome::Deleted(count)
                 }

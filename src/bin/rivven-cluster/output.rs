@@ -3,7 +3,9 @@
 
 use std::fmt::{self, Arguments};
 use std::io::{self, ErrorKind, Write as _};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use rivven_cluster::primitives::lock;
 
 /// The first write error, except that of a closed pipe.
 static PROBLEM: Mutex<Option<String>> = Mutex::new(None);
@@ -28,7 +30,7 @@ pub fn complain(text: Arguments<'_>) {
 pub fn note(written: io::Result<()>) -> bool {
     let Err(error) = written else { return true };
     if error.kind() != ErrorKind::BrokenPipe {
-        let mut problem = PROBLEM.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problem = lock(&PROBLEM);
         problem.get_or_insert_with(|| error.to_string());
     }
     false
@@ -37,7 +39,7 @@ pub fn note(written: io::Result<()>) -> bool {
 /// Checks that all output was written.
 pub fn check() -> Result<(), Failure> {
     note(io::stdout().lock().flush());
-    let problem = PROBLEM.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let problem = lock(&PROBLEM).take();
     problem.map_or(Ok(()), |problem| Err(Failure(format!("cannot write the output: {problem}"))))
 }
 

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::call::Failure;
 use crate::base::flow::{PIECES, Window};
 use crate::base::id::ClusterId;
+use crate::base::primitives::saturating_u32;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
 use crate::node::extension::exchange::Direction;
@@ -179,7 +180,7 @@ impl Channel {
         let (session, has_questions) = (self.session, !questions.is_empty());
         self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
         let wait = if bytes > 0 { WRITE_WAIT } else { IDLE_WAIT };
-        let exchange = Exchange { session, bytes: u32::try_from(piece).unwrap_or(u32::MAX), wait, questions };
+        let exchange = Exchange { session, bytes: saturating_u32(piece), wait, questions };
         Some((call, Request::of_exchange(self.direction, &exchange)))
     }
 

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::base::primitives::to_usize;
+
 /// What one member has to change.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Share {
@@ -17,7 +19,7 @@ pub(super) struct Share {
 
 /// Returns the share of the member at `place`. `owned` has the partitions of all members, the oldest member first.
 pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], place: usize) -> Share {
-    let all = usize::try_from(partitions).unwrap_or(usize::MAX);
+    let all = to_usize(partitions);
     let count = |place: usize| all / owned.len() + usize::from(place < all % owned.len());
     let lacks = |place: usize| count(place).saturating_sub(owned[place].range(..partitions).count());
     let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();

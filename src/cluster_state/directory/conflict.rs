@@ -86,6 +86,7 @@ impl Directory {
 mod tests {
     use super::*;
     use crate::base::id::Token;
+    use crate::base::primitives::to_u64;
     use crate::cluster_state::directory::Listing;
 
     /// Lists members 1, 2 and so on at these addresses.
@@ -113,7 +114,7 @@ mod tests {
             for (conflict, part) in conflicts.iter().zip(wrong) {
                 assert!(conflict.contains(part), "{conflict}");
             }
-            let last = NodeId::new(u64::try_from(addresses.len()).unwrap()).unwrap();
+            let last = NodeId::new(to_u64(addresses.len())).unwrap();
             assert_eq!(directory(addresses).conflict_of(last).is_some(), !wrong.is_empty());
         }
     }

@@ -23,6 +23,7 @@ use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
 use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
+use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::session::{
@@ -287,7 +288,7 @@ fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
     let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
     let length = u64::from_le_bytes(*length);
     let has_rules = length & HAS_RULES != 0;
-    let length = usize::try_from(length & !HAS_RULES).unwrap_or(usize::MAX);
+    let length = to_usize(length & !HAS_RULES);
     let (ledger, state) = rest.split_at_checked(length).ok_or_else(torn)?;
     if !has_rules {
         return Ok((None, ledger, state));
@@ -353,7 +354,7 @@ fn write(
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    let length = u64::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u64::MAX);
+    let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     append_state(&mut bytes);

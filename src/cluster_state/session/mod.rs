@@ -77,6 +77,7 @@ pub(crate) use self::stamp::Stamp;
 use crate::application::access::Principal;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
+use crate::base::primitives::saturating_u64;
 use crate::base::shared_map::SharedMap;
 use crate::base::{codec, payload};
 use crate::cluster_state::directory::Listing;
@@ -118,13 +119,13 @@ impl ClusterTime {
     /// Returns this time plus `elapsed`, saturating on overflow.
     #[must_use]
     pub fn after(self, elapsed: Duration) -> ClusterTime {
-        let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_u64(elapsed.as_millis());
         ClusterTime(self.0.saturating_add(millis))
     }
 
     /// Returns the first time at which `elapsed` has passed since bootstrap.
     pub(crate) fn reaching(elapsed: Duration) -> ClusterTime {
-        ClusterTime(u64::try_from(elapsed.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+        ClusterTime(saturating_u64(elapsed.as_nanos().div_ceil(1_000_000)))
     }
 
     /// Returns the cluster time that has passed since bootstrap.
@@ -236,7 +237,7 @@ impl Proposal {
             Proposal::Open { lifetime } => {
                 let (shortest, longest) = LIFETIMES;
                 let millis = (*lifetime).clamp(shortest, longest).as_millis();
-                Record::Open(time, u64::try_from(millis).unwrap_or(u64::MAX))
+                Record::Open(time, saturating_u64(millis))
             }
             Proposal::Metadata(command) => Record::Metadata(time, Cow::Borrowed(command)),
         };

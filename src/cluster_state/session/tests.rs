@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::id::Term;
+use crate::base::primitives::to_u64;
 
 /// Sessions around a state machine that counts how often it executed anything.
 #[derive(Default)]
@@ -101,7 +102,7 @@ fn full_table_evicts_the_session_that_expires_first() {
 fn session_caches_a_bounded_number_of_responses() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
-    let many = u64::try_from(ANSWERS_MAX).unwrap() + 1;
+    let many = to_u64(ANSWERS_MAX) + 1;
     for number in 0..many {
         counter.apply(1, &once(session, number, 0));
     }
@@ -326,7 +327,7 @@ fn existing_sessions_become_leases_when_the_feature_level_is_raised() {
 
 /// As many sessions as there can be. The last one ends first.
 fn full(level: u16) -> Leases {
-    let most = u64::try_from(LEASES_MAX).unwrap();
+    let most = to_u64(LEASES_MAX);
     let open = (1..=most).map(|id| {
         let ends = ClusterTime(2 * most - id);
         let session = Session { lifetime: 10_000, ends, oldest: 0, answers: BTreeMap::new(), bytes: 0 };

@@ -8,12 +8,13 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 
 use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
+use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::{Answer, Change, Order, shown_id, token_id};
 use crate::cluster_state::session::Proposal;
 use crate::node::exported::ExportRequest;
@@ -69,7 +70,7 @@ pub(crate) struct Audit(Mutex<BTreeMap<(Option<Principal>, Kind), Window>>);
 impl Audit {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.
     fn admit(&self, caller: Option<Principal>, kind: Kind) -> Option<u64> {
-        let (now, mut windows) = (Instant::now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut windows) = (Instant::now(), lock(&self.0));
         if windows.len() >= WINDOWS_MAX && !windows.contains_key(&(caller, kind)) {
             windows.retain(|_, window| now < window.ends);
         }

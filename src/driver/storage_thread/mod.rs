@@ -11,7 +11,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::runtime;
 use crate::base::id::{ReadId, WriteId};
+use crate::base::primitives::{lock, unpoisoned};
 use crate::node::WriteBatch;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
@@ -196,7 +197,7 @@ impl Shared {
                 self.report(self.step(state));
                 self.state()
             } else {
-                self.has_changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0
+                unpoisoned(self.has_changed.wait_timeout(state, pause)).0
             };
         }
     }
@@ -238,7 +239,7 @@ impl Shared {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -22,6 +22,7 @@ use super::{Digest, Key, Payloads, Reason, Step};
 use crate::application::state_machine::StateMachine;
 use crate::base::codec;
 use crate::base::id::NodeId;
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::node::extension::StateMessage;
 use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
@@ -259,7 +260,7 @@ impl Ring {
         }
         let before = core::mem::replace(&mut self.shared_parts, node.snapshot_bytes_received());
         let parts = if self.shared_parts < before { before } else { 0 };
-        states.saturating_add(usize::try_from(parts).unwrap_or(usize::MAX))
+        states.saturating_add(to_usize(parts))
     }
 
     /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.

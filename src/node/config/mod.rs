@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::start_error::{LimitError, StartError, TIME_MIN};
 use crate::base::id::{BootId, ClusterName, NodeId, PeerName};
+use crate::base::primitives::to_u64;
 use crate::formation::{LISTENING_TIME, NAME_CACHE_TIME};
 use crate::partition::controller::{self, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;
@@ -271,7 +272,7 @@ impl Limits {
     }
 
     fn within_messages(self) -> Limits {
-        let most = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
+        let most = to_u64(MESSAGE_BYTES_MAX);
         Limits {
             command_bytes_max: self.command_bytes_max.min(MESSAGE_BYTES_MAX),
             entries_bytes_max: self.entries_bytes_max.min(MESSAGE_BYTES_MAX),

@@ -4,6 +4,7 @@ use super::super::Node;
 use super::super::tests::{config, elected, formed, propose, replies, settle};
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::node::{Rejection, Reply};
@@ -78,7 +79,7 @@ fn payload_exceeding_message_size_is_too_large_regardless_of_limits() {
     let flow = Flow { append_bytes_max: u64::MAX, uncommitted_bytes_max: u64::MAX, ..Flow::default() };
     let mut node = elected(start(Config { limits, flow, ..config() }).unwrap());
     propose(&mut node, 1, MESSAGE_BYTES_MAX + 1);
-    let limit = u64::try_from(MESSAGE_BYTES_MAX).unwrap();
+    let limit = to_u64(MESSAGE_BYTES_MAX);
     let too_large = Reply::Rejected(Rejection::TooLarge { length: limit + 1, limit });
     assert_eq!(
         replies(settle(&mut node)),

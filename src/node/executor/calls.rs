@@ -10,6 +10,7 @@ use crate::application::state_machine::{
 };
 use crate::base::effort;
 use crate::base::id::LogIndex;
+use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::node::snapshots::read_back;
 
@@ -109,7 +110,7 @@ pub(in crate::node) fn examine(machine: &impl StateMachine, examination: Examina
         return Examined { length, hash: Ok(None) };
     }
     let hash = read_back::encode(|| machine.snapshot()).and_then(|state| {
-        effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
+        effort::spend(to_u64(state.len() / 1024));
         length = Some(state.len());
         if state.len() > bytes_max {
             return Ok(None);

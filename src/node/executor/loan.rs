@@ -1,9 +1,10 @@
 //! Moves a state machine into a job, and brings it back whether the job runs, panics or is dropped.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 
 use super::task::{Results, Task};
 use crate::application::state_machine::StateMachine;
+use crate::base::primitives::{lock, unpoisoned};
 use crate::node::background::Work;
 use crate::node::extension::NodeRequest;
 
@@ -22,17 +23,17 @@ impl<S> Default for Shelf<S> {
 impl<S> Shelf<S> {
     /// Takes the state machine, as soon as its job has returned it.
     pub(super) fn take_machine(&self) -> S {
-        let mut returned = self.returned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut returned = lock(&self.returned);
         loop {
             if let Some(machine) = returned.0.take() {
                 return machine;
             }
-            returned = self.is_filled.wait(returned).unwrap_or_else(PoisonError::into_inner);
+            returned = unpoisoned(self.is_filled.wait(returned));
         }
     }
 
     pub(super) fn take_results(&self) -> Results {
-        core::mem::take(&mut self.returned.lock().unwrap_or_else(PoisonError::into_inner).1)
+        core::mem::take(&mut lock(&self.returned).1)
     }
 }
 
@@ -46,7 +47,7 @@ struct Loan<S> {
 impl<S> Drop for Loan<S> {
     fn drop(&mut self) {
         let returned = (self.machine.take(), core::mem::take(&mut self.results));
-        *self.shelf.returned.lock().unwrap_or_else(PoisonError::into_inner) = returned;
+        *lock(&self.shelf.returned) = returned;
         self.shelf.is_filled.notify_one();
     }
 }

@@ -29,6 +29,7 @@ use super::membership::changes::enrolling::has_replicas_for;
 use super::part::Part;
 use super::{CallId, Message, NotReady};
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::partition::metadata::{FenceReason, NodeState};
 use crate::raft::{Membership, SoftState};
@@ -168,7 +169,7 @@ fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
         }
         0 => Ok(()),
         count => {
-            let count = u64::try_from(count).unwrap_or(u64::MAX);
+            let count = to_u64(count);
             Err(stuck(cx, lacks_room).unwrap_or(NotReady::OutOfSync(count)))
         }
     }

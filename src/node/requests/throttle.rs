@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::permissions::Submitted;
 use crate::base::id::{NodeId, RequestId};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 
@@ -52,7 +53,7 @@ impl Throttle {
 
     /// Checks that another command would not have to wait too long.
     pub(in crate::node) fn has_room(&self) -> bool {
-        self.cost().saturating_mul(u32::try_from(self.held.len()).unwrap_or(u32::MAX)) < WAIT_MAX
+        self.cost().saturating_mul(saturating_u32(self.held.len())) < WAIT_MAX
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::application::state_machine::{Hashes, StateMachine};
 use crate::base::effort;
 use crate::base::id::LogIndex;
+use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, Note, Ordered};
 use crate::node::executor::{Order, calls};
@@ -24,7 +25,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
         let (before, mut entries) = (self.cx.applied, entries.into_iter());
         for entry in entries.by_ref() {
-            self.cx.applied_bytes += u64::try_from(entry.length()).unwrap_or(u64::MAX);
+            self.cx.applied_bytes += to_u64(entry.length());
             let applied = self.apply_entry(&entry);
             if self.halted.is_some() {
                 return;
@@ -74,7 +75,7 @@ impl<S: StateMachine> Node<S> {
             }
             answer.unwrap_or_default()
         });
-        effort::spend(10 * u64::try_from(ended).unwrap_or_default());
+        effort::spend(10 * to_u64(ended));
         self.cx.note_work(ended);
         if let Some(message) = failure {
             self.halt(Halt::StateMachineFailed(self.failure(message)));

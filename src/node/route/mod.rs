@@ -27,6 +27,7 @@ use crate::application::access::Permissions;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
+use crate::base::primitives::to_u64;
 use crate::cluster_state::session::Note;
 use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
@@ -401,7 +402,7 @@ impl<S: StateMachine> Node<S> {
     /// is needed, so the bytes of records count towards the next snapshot.
     fn records_written(&mut self, marks: Marks) {
         let Some(replicas) = &mut self.state.replica_host.replicas else { return };
-        let bytes = u64::try_from(marks.bytes()).unwrap_or(u64::MAX);
+        let bytes = to_u64(marks.bytes());
         replicas.written(marks);
         if bytes > 0 {
             self.cx.applied_bytes = self.cx.applied_bytes.saturating_add(bytes);

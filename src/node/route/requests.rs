@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::application::access::Sender;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
+use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal, SESSIONS_END};
 use crate::node::executor::Inquiry;
 use crate::node::extension::exchange::Direction;
@@ -145,7 +146,7 @@ impl<S: StateMachine> Node<S> {
         }
         let length = proposal.length();
         if length > limits.command_bytes_max {
-            let in_bytes = |length| u64::try_from(length).unwrap_or(u64::MAX);
+            let in_bytes = |length| to_u64(length);
             return Err(Rejection::TooLarge {
                 length: in_bytes(length),
                 limit: in_bytes(limits.command_bytes_max),

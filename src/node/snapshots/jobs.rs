@@ -5,7 +5,7 @@
 //! replay, the node computes the same itself.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::application::state_machine::stored::Replica;
 use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 use crate::base::effort;
+use crate::base::primitives::{lock, to_u64};
 use crate::cluster_state::ledger::ClusterState;
 use crate::node::background::BackgroundJob;
 use crate::node::exported::Export;
@@ -92,13 +93,13 @@ impl Jobs {
         self.begin(move || {
             let Some(state) = join(parts, checksum) else { return Bytes::new() };
             let decoded = decoder.and_then(|decoder| decode(&state, decoder, &rules));
-            *restored.lock().unwrap_or_else(PoisonError::into_inner) = decoded;
+            *lock(&restored) = decoded;
             state
         });
     }
 
     pub(in crate::node) fn take_restored(&mut self) -> Option<Restored> {
-        self.restored.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.restored).take()
     }
 
     pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
@@ -118,7 +119,7 @@ impl Jobs {
     /// Returns the checksum of the latest snapshot, which has this state.
     pub(in crate::node) fn checksum(&mut self, state: &[u8]) -> u64 {
         *self.checksum.get_or_insert_with(|| {
-            effort::spend(u64::try_from(state.len() / HASHED_PER_UNIT).unwrap_or(u64::MAX));
+            effort::spend(to_u64(state.len() / HASHED_PER_UNIT));
             xxh3_64(state)
         })
     }
@@ -143,5 +144,5 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
 
 /// Counts the effort to decode a state in a step of the node.
 pub(in crate::node) fn note_decoding(state: &[u8]) {
-    effort::spend(u64::try_from(state.len() / DECODED_PER_UNIT).unwrap_or(u64::MAX));
+    effort::spend(to_u64(state.len() / DECODED_PER_UNIT));
 }

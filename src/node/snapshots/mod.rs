@@ -34,6 +34,7 @@ use super::executor::calls;
 use super::part::Part;
 use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
@@ -190,7 +191,7 @@ impl Snapshots {
         let (Some(raft), Some(snapshot)) = (&cx.raft, &cx.snapshot) else { return false };
         let applied = raft.indexes().applied;
         let entries = applied.value().saturating_sub(snapshot.at.index.value());
-        let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+        let length = to_u64(snapshot.state.len());
         let bytes = limits.snapshot_bytes.max(length.saturating_mul(2));
         let is_first = cx.stats.snapshots_built == 0;
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
@@ -363,7 +364,7 @@ fn entries_to_retain(
     let usual = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
     let lacking: Vec<u64> =
         needed.values().map(|next| end.next().value().saturating_sub(next.value())).collect();
-    let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+    let length = to_u64(snapshot.state.len());
     let most = lacking.iter().copied().max().unwrap_or_default();
     let fitting = raft.entries_fitting(end, most, limits.retained_bytes.max(length));
     // A part of what a follower lacks would not help it.

@@ -27,6 +27,7 @@ use super::{SnapshotTask, Snapshots};
 use crate::base::flow::Window;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 use crate::formation::FormationState;
 use crate::node::context::Context;
@@ -85,7 +86,7 @@ struct Piece(#[serde(serialize_with = "payload::part")] Bytes);
 
 impl Received {
     fn push(&mut self, part: Piece) {
-        self.length += u64::try_from(part.0.len()).unwrap_or(u64::MAX);
+        self.length += to_u64(part.0.len());
         self.parts.push(part);
     }
 
@@ -97,8 +98,7 @@ impl Received {
 impl Incoming {
     /// Adds a part, and those that have overtaken it.
     fn add(&mut self, offset: u64, bytes: &[u8]) {
-        let fits =
-            u64::try_from(bytes.len()).unwrap_or(u64::MAX) <= self.parcel.length.saturating_sub(offset);
+        let fits = to_u64(bytes.len()) <= self.parcel.length.saturating_sub(offset);
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
         }
@@ -175,7 +175,7 @@ impl Transfers {
             term: standing.term,
             at: snapshot.at,
             membership: snapshot.membership.clone(),
-            length: u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX),
+            length: to_u64(snapshot.state.len()),
             checksum: cx.jobs.checksum(&snapshot.state),
         };
         let state = snapshot.state.clone();
@@ -202,15 +202,14 @@ impl Transfers {
     /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
-        let [limit, piece] =
-            [outgoing.window.limit(), outgoing.window.piece()].map(|bytes| u64::try_from(bytes).unwrap_or(1));
+        let [limit, piece] = [outgoing.window.limit(), outgoing.window.piece()].map(|bytes| to_u64(bytes));
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
         let window = outgoing.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
         let is_first = |outgoing: &Outgoing| outgoing.parcel.length == 0 && outgoing.sent == 0;
         while outgoing.sent < outgoing.parcel.length.min(window) || is_first(outgoing) {
             let offset = outgoing.sent;
             let end = outgoing.parcel.length.min(offset + part_bytes);
-            let bytes = outgoing.state.slice(in_memory(offset)..in_memory(end));
+            let bytes = outgoing.state.slice(to_usize(offset)..to_usize(end));
             let parcel = outgoing.parcel.clone();
             cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }));
             outgoing.sent = end;
@@ -267,7 +266,7 @@ impl Transfers {
             // What an earlier leader has sent says nothing about this link.
             outgoing.window.acknowledge(
                 cx.now,
-                in_memory(until.min(outgoing.sent).saturating_sub(outgoing.acknowledged)),
+                to_usize(until.min(outgoing.sent).saturating_sub(outgoing.acknowledged)),
             );
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
@@ -486,7 +485,7 @@ fn admit_parcel(
 
 /// Reports to the leader that its snapshot is restored or not needed.
 pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
-    let until = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+    let until = to_u64(snapshot.state.len());
     let at = snapshot.at;
     cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done: true }));
 }
@@ -494,8 +493,4 @@ pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, s
 fn acknowledge(cx: &mut Context, to: NodeId, parcel: &SnapshotMeta, until: u64, is_done: bool) {
     let SnapshotMeta { term, at, .. } = *parcel;
     cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done }));
-}
-
-fn in_memory(offset: u64) -> usize {
-    usize::try_from(offset).expect("the state is in memory")
 }

@@ -10,6 +10,7 @@ use super::search::{Search, SearchState, have_replicas, plan_evacuation};
 use super::{Controller, NodeObservation, Subject};
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::knobs::Knob;
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, NodeState, PLAN_PART, PlanPart};
 use crate::partition::planner::{Change, steps};
@@ -161,7 +162,7 @@ impl Controller {
             && is_last_part(&plan.changes, &changes[..so_far])
         {
             *has_begun = true;
-            let from = u32::try_from(so_far).unwrap_or(u32::MAX);
+            let from = saturating_u32(so_far);
             let part = PlanPart::Further { plan: plan.id, from };
             let is_last = changes.len() - so_far <= Knob::PlanPart.or(PLAN_PART);
             let changes = changes.iter().skip(so_far).take(Knob::PlanPart.or(PLAN_PART)).cloned().collect();
@@ -250,7 +251,7 @@ fn redirect(
     is_refused: impl Fn(PartitionId) -> bool,
 ) -> Vec<Command> {
     let is_away = |node: &&NodeId| !is_active(metadata, **node);
-    let mut room = usize::try_from(most).unwrap_or(usize::MAX);
+    let mut room = to_usize(most);
     let mut commands = Vec::new();
     for change in changes {
         let Some(partition) = metadata.partition(change.partition) else { continue };

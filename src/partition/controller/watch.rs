@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Heartbeat;
 use crate::base::id::{BootId, Token};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 use crate::partition::metadata::{NodeRecord, NodeState};
 
@@ -102,7 +103,7 @@ impl Watch {
     pub(super) fn flaps_now(&self, now: Instant, calm: Duration) -> u32 {
         let quiet = self.last_fence.map_or(Duration::ZERO, |last| now.saturating_since(last));
         let halvings = quiet.as_nanos().checked_div(calm.as_nanos()).unwrap_or(0);
-        self.flaps.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0)
+        self.flaps.checked_shr(saturating_u32(halvings)).unwrap_or(0)
     }
 
     /// Returns the time of the last heartbeat of the process that is registered in the metadata.

@@ -28,6 +28,7 @@ use super::replica::io::{Batch, Stamp};
 use super::replica::producers::Producers;
 use super::retention::Chunks;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time::WallSeconds;
 
 /// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
@@ -180,7 +181,7 @@ impl<T> Entry<T> {
     pub fn of(batch: &Batch, records: T) -> Entry<T> {
         let Batch { first, epoch, count, stamp, time, .. } = *batch;
         // A batch of more than 4 GiB could not be sent.
-        let length = u32::try_from(batch.records.len()).unwrap_or(u32::MAX);
+        let length = saturating_u32(batch.records.len());
         Entry { first, epoch, count, stamp, time, length, records }
     }
 
@@ -450,7 +451,7 @@ impl<T> Log<T> {
         let place = self.batches.partition_point(|batch| batch.end() <= read.from);
         let (until, mut left, mut is_first) = (read.until, read.bytes, true);
         self.batches.iter().skip(place).take_while(move |batch| {
-            let bytes = usize::try_from(batch.length).unwrap_or(usize::MAX);
+            let bytes = to_usize(batch.length);
             let fits = is_first || (batch.end() <= until && bytes <= left);
             left = left.saturating_sub(bytes);
             is_first = false;

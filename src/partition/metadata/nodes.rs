@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::command::Registration;
 use super::{Delta, FenceReason, Metadata, Outcome, Refusal, Why};
 use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, PeerName, Token};
+use crate::base::primitives::to_u64;
 
 /// The record of a node in the metadata.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -240,7 +241,7 @@ impl Metadata {
         }
         let replicas = self.of_node.get(&node).map_or(0, |partitions| partitions.len());
         if replicas > 0 {
-            let replicas = u64::try_from(replicas).unwrap_or(u64::MAX);
+            let replicas = to_u64(replicas);
             return Err(Refusal::NodeHasReplicas { node, replicas });
         }
         self.state.nodes.remove(&node);

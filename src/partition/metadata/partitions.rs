@@ -10,6 +10,7 @@ use super::{
 };
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::primitives::{to_u64, to_usize};
 
 impl Metadata {
     /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.
@@ -26,7 +27,7 @@ impl Metadata {
             recovery: topic.spec.recovery,
             is_active: &is_active,
         };
-        let number = usize::try_from(id.number).unwrap_or(usize::MAX);
+        let number = to_usize(id.number);
         let Some(partition) = topic.partitions.get_mut(number) else { return };
         let before = partition.clone();
         change(partition);
@@ -80,7 +81,7 @@ impl Metadata {
         let (id, epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
                 let total = self.partitions.saturating_add(assignments.len());
-                let refusal = Refusal::TooManyPartitions(u64::try_from(total).unwrap_or(u64::MAX));
+                let refusal = Refusal::TooManyPartitions(to_u64(total));
                 return if total <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
             }
             Command::CancelReassignment { partition, epoch }

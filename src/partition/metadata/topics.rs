@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why};
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
+use crate::base::primitives::to_u64;
 use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.
@@ -144,7 +145,7 @@ impl Metadata {
         }
         let total = self.partitions.saturating_add(assignments.len());
         if total > PARTITIONS_MAX {
-            return Err(Refusal::TooManyPartitions(u64::try_from(total).unwrap_or(u64::MAX)));
+            return Err(Refusal::TooManyPartitions(to_u64(total)));
         }
         for (number, assignment) in (0..).zip(assignments) {
             let different: BTreeSet<&NodeId> = assignment.iter().collect();

@@ -7,10 +7,11 @@
 use core::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::super::{hash, size};
+use super::super::hash;
 use super::{Change, Placement, PlanError, PlanNode, PlanNodeState};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::primitives::{to_u64, to_usize};
 
 /// Marks an empty slot.
 pub(super) const NO_NODE: u32 = u32::MAX;
@@ -124,7 +125,7 @@ impl<'a> Board<'a> {
                 let node = lookup.find(*replica);
                 self.current.push(node.unwrap_or(NO_NODE));
                 if let Some(node) = node {
-                    self.current_load[size(node)] += 1;
+                    self.current_load[to_usize(node)] += 1;
                 }
             }
             let current = (start, number_of(self.current.len())?);
@@ -139,10 +140,10 @@ impl<'a> Board<'a> {
         for number in 0..self.rows.len() {
             let start = self.slots.len();
             self.rows[number].first = number_of(start)?;
-            for place in size(self.rows[number].current.0)..size(self.rows[number].current.1) {
+            for place in to_usize(self.rows[number].current.0)..to_usize(self.rows[number].current.1) {
                 let node = self.current[place];
                 let stays =
-                    node != NO_NODE && self.node_entries[size(node)].standing != PlanNodeState::Leaves;
+                    node != NO_NODE && self.node_entries[to_usize(node)].standing != PlanNodeState::Leaves;
                 if stays && !self.slots[start..].contains(&node) {
                     self.slots.push(node);
                 }
@@ -156,9 +157,9 @@ impl<'a> Board<'a> {
             let row = &mut self.rows[number];
             row.short = u32::try_from(factor - possible).expect("at most the factor");
             row.end = number_of(self.slots.len())?;
-            self.vacancies += u64::try_from(possible - kept).expect("at most the factor");
+            self.vacancies += to_u64(possible - kept);
             for slot in start..start + kept {
-                self.load[size(self.slots[slot])] += 1;
+                self.load[to_usize(self.slots[slot])] += 1;
             }
         }
         Ok(())
@@ -175,7 +176,7 @@ impl<'a> Board<'a> {
     fn drop_what_cannot_stay(&mut self, number: usize) {
         loop {
             let row = &self.rows[number];
-            let slots = &self.slots[size(row.first)..];
+            let slots = &self.slots[to_usize(row.first)..];
             let has_surplus = slots.len() > self.factor(row);
             let in_excess = |node: u32| {
                 let rack = self.rack_of(node);
@@ -189,7 +190,7 @@ impl<'a> Board<'a> {
             });
             let Some(worst) = worst else { return };
             let place = slots.iter().position(|node| *node == worst).expect("it was found there");
-            let slot = size(row.first) + place;
+            let slot = to_usize(row.first) + place;
             self.slots.remove(slot);
             if self.takes(worst) {
                 self.dropped.push((number, worst));
@@ -201,18 +202,19 @@ impl<'a> Board<'a> {
     /// score for the row is greater.
     fn fuller(&self, row: &Row, a: u32, b: u32) -> Ordering {
         let fullness = |node: u32, other: u32| {
-            u128::from(self.current_load[size(node)]) * u128::from(self.node_entries[size(other)].weight)
+            u128::from(self.current_load[to_usize(node)])
+                * u128::from(self.node_entries[to_usize(other)].weight)
         };
-        let score = |node: u32| hash::score(row.key, self.node_entries[size(node)].hash);
+        let score = |node: u32| hash::score(row.key, self.node_entries[to_usize(node)].hash);
         fullness(a, b).cmp(&fullness(b, a)).then_with(|| score(b).cmp(&score(a))).then_with(|| a.cmp(&b))
     }
 
     pub(super) fn takes(&self, node: u32) -> bool {
-        self.takes[size(node)]
+        self.takes[to_usize(node)]
     }
 
     pub(super) fn rack_of(&self, node: u32) -> usize {
-        self.rack_of[size(node)]
+        self.rack_of[to_usize(node)]
     }
 
     /// Returns the number of the pool, which contains the nodes without a rack.
@@ -221,11 +223,11 @@ impl<'a> Board<'a> {
     }
 
     fn current_of(&self, row: &Row) -> &[u32] {
-        &self.current[size(row.current.0)..size(row.current.1)]
+        &self.current[to_usize(row.current.0)..to_usize(row.current.1)]
     }
 
     pub(super) fn slots_of(&self, row: &Row) -> &[u32] {
-        &self.slots[size(row.first)..size(row.end)]
+        &self.slots[to_usize(row.first)..to_usize(row.end)]
     }
 
     /// Returns the maximum number of replicas of a row in a rack.
@@ -253,16 +255,16 @@ impl<'a> Board<'a> {
     pub(super) fn put(&mut self, slot: usize, node: u32) {
         let before = core::mem::replace(&mut self.slots[slot], node);
         if before != NO_NODE {
-            self.load[size(before)] -= 1;
+            self.load[to_usize(before)] -= 1;
         }
         if node != NO_NODE {
-            self.load[size(node)] += 1;
+            self.load[to_usize(node)] += 1;
         }
     }
 
     /// Replaces `from` by `to` in a row.
     pub(super) fn replace(&mut self, row: usize, from: u32, to: u32) {
-        let first = size(self.rows[row].first);
+        let first = to_usize(self.rows[row].first);
         let place = self.slots_of(&self.rows[row]).iter().position(|node| *node == from);
         self.put(first + place.expect("the node is in the row"), to);
     }
@@ -282,12 +284,12 @@ impl<'a> Board<'a> {
     pub(super) fn restore_order(&mut self) {
         for (number, node) in core::mem::take(&mut self.dropped) {
             let row = &self.rows[number];
-            let current = &self.current[size(row.current.0)..size(row.current.1)];
+            let current = &self.current[to_usize(row.current.0)..to_usize(row.current.1)];
             let place = |node: &u32| {
                 let place = current.iter().position(|other| other == node && *node != NO_NODE);
                 place.unwrap_or(usize::MAX)
             };
-            let slots = &mut self.slots[size(row.first)..size(row.end)];
+            let slots = &mut self.slots[to_usize(row.first)..to_usize(row.end)];
             if slots.contains(&node) {
                 slots.sort_by_key(place);
             }
@@ -308,7 +310,7 @@ impl<'a> Board<'a> {
             let new = |node: &&u32| **node != NO_NODE && !self.held(row, **node);
             self.slots_of(row).iter().filter(new).count()
         };
-        self.rows.iter().map(|row| u64::try_from(copies(row)).expect("at most the factor")).sum()
+        self.rows.iter().map(|row| to_u64(copies(row))).sum()
     }
 
     pub(super) fn partition(&self, row: &Row) -> PartitionId {
@@ -327,7 +329,7 @@ impl<'a> Board<'a> {
             (!is_same).then(|| Change {
                 partition: self.placements[row.source].partition,
                 from: self.placements[row.source].replicas.clone(),
-                to: there().map(|node| self.node_entries[size(node)].id).collect(),
+                to: there().map(|node| self.node_entries[to_usize(node)].id).collect(),
             })
         };
         self.rows.iter().filter_map(change).collect()
@@ -396,10 +398,10 @@ impl Lookup {
         let ids: Vec<NodeId> = node_entries.iter().map(|node_entry| node_entry.id).collect();
         let greatest = ids.last().map_or(0, |id| id.value());
         let mut direct = Vec::new();
-        if greatest / Lookup::SPARSE <= u64::try_from(ids.len()).unwrap_or(u64::MAX) {
-            direct.resize(usize::try_from(greatest).expect("a few times the nodes") + 1, NO_NODE);
+        if greatest / Lookup::SPARSE <= to_u64(ids.len()) {
+            direct.resize(to_usize(greatest) + 1, NO_NODE);
             for (id, number) in ids.iter().zip(0..) {
-                direct[usize::try_from(id.value()).expect("below the greatest")] = number;
+                direct[to_usize(id.value())] = number;
             }
         }
         Lookup { ids, direct }

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::size;
 use super::board::{Board, NO_NODE};
 use super::leaders;
 use super::quota::Levels;
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 
 /// The quality of a plan: its cost, the resulting balance, and the constraints that it could not meet.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -100,13 +100,13 @@ pub(super) fn due(board: &Board<'_>, levels: &Levels) -> u64 {
     let over = levels.amount.iter().zip(&levels.quota).map(|(has, quota)| has.saturating_sub(*quota));
     let empty = board.slots.iter().filter(|node| **node == NO_NODE).count();
     let over: u64 = if board.dropped.is_empty() { over.sum() } else { 0 };
-    u64::try_from(empty).expect("less than 2^32 slots") + over
+    to_u64(empty) + over
 }
 
 /// Returns a lower bound on the moves of any plan that achieves as much. Each due move that is done has cost one,
 /// unless it put a replica back on its node.
 pub(super) fn lower_bound(board: &Board<'_>, levels: &Levels, due_before: u64) -> u64 {
-    let restored = u64::try_from(board.restored()).expect("less than 2^32 slots");
+    let restored = to_u64(board.restored());
     due_before.saturating_sub(due(board, levels) + restored)
 }
 
@@ -133,14 +133,14 @@ impl Certificate {
 
 /// Returns the largest amount, in millionths of the node's share, among the nodes that take replicas.
 fn fullest(board: &Board<'_>, amounts: &[u64]) -> u64 {
-    let takers = || board.racks.iter().flat_map(|rack| rack.takers.iter().map(|node| size(*node)));
+    let takers = || board.racks.iter().flat_map(|rack| rack.takers.iter().map(|node| to_usize(*node)));
     let total: u128 = takers().map(|node| u128::from(amounts[node])).sum();
     let weights: u128 = takers().map(|node| u128::from(board.node_entries[node].weight)).sum();
     let part = |node: usize| {
         let share = total * u128::from(board.node_entries[node].weight);
         u128::from(amounts[node]) * weights * 1_000_000 / share.max(1)
     };
-    u64::try_from(takers().map(part).max().unwrap_or(0)).unwrap_or(u64::MAX)
+    saturating_u64(takers().map(part).max().unwrap_or(0))
 }
 
 fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
@@ -162,7 +162,7 @@ fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
             let (replicas, allowed) = (board.uses(slots, rack), board.cap_in(row, rack));
             // Report each rack once, at its first node.
             if replicas > allowed && board.uses(&slots[..place], rack) == 0 {
-                let node = board.node_entries[size(*node)].id;
+                let node = board.node_entries[to_usize(*node)].id;
                 found.push(Unsatisfied::Rack { partition, node, replicas, allowed });
             }
         }

@@ -14,10 +14,10 @@
 use core::cell::RefCell;
 use std::collections::VecDeque;
 
-use super::super::size;
 use super::board::{Board, NO_NODE};
 use super::fill::Left;
 use super::quota::Levels;
+use crate::base::primitives::to_usize;
 
 /// The step by which the search reached a node.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl AugmentingPath {
                 return None;
             }
             let node = at;
-            let step = self.steps[size(node)]?;
+            let step = self.steps[to_usize(node)]?;
             at = match step {
                 Step::Move { from, .. } => from,
                 Step::Round { up } => up,
@@ -70,11 +70,11 @@ impl Reached<'_> {
     }
 
     pub(super) fn is_new(&self, node: u32) -> bool {
-        node != self.start && self.steps[size(node)].is_none()
+        node != self.start && self.steps[to_usize(node)].is_none()
     }
 
     fn reach(&mut self, node: u32, step: Step) {
-        self.steps[size(node)] = Some(step);
+        self.steps[to_usize(node)] = Some(step);
         if self.end.is_none() && self.levels.missing(node) > 0 {
             self.end = Some(node);
         }
@@ -121,7 +121,7 @@ pub(super) fn search(
     begin(&mut reached);
     while reached.end.is_none() {
         let node = reached.queue.pop_front()?;
-        if is_rounding_open && levels.quota[size(node)] < levels.ceil[size(node)] {
+        if is_rounding_open && levels.quota[to_usize(node)] < levels.ceil[to_usize(node)] {
             is_rounding_open = false;
             reached.by_rounding(node);
         }
@@ -134,15 +134,15 @@ pub(super) fn search(
 pub(super) fn follow(levels: &mut Levels, path: &AugmentingPath) {
     for (node, step) in path.backwards() {
         if let Step::Round { up } = step {
-            levels.quota[size(node)] -= 1;
-            levels.quota[size(up)] += 1;
+            levels.quota[to_usize(node)] -= 1;
+            levels.quota[to_usize(up)] += 1;
         }
     }
     for (node, step) in path.backwards() {
         if let Step::Move { from, .. } = step {
-            levels.amount[size(node)] += 1;
+            levels.amount[to_usize(node)] += 1;
             if from != NO_NODE {
-                levels.amount[size(from)] -= 1;
+                levels.amount[to_usize(from)] -= 1;
             }
         }
     }
@@ -173,7 +173,7 @@ pub(super) fn finish(board: &mut Board<'_>, levels: &mut Levels, left: Left) {
     for (row, slot) in hopeless {
         if let Some(node) = anywhere(board, levels, row) {
             board.put(slot, node);
-            levels.amount[size(node)] += 1;
+            levels.amount[to_usize(node)] += 1;
         }
     }
 }
@@ -186,7 +186,7 @@ impl Rows {
         let mut rows = vec![Vec::new(); board.node_entries.len()];
         for (number, row) in board.rows.iter().enumerate() {
             for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE) {
-                rows[size(*node)].push(number);
+                rows[to_usize(*node)].push(number);
             }
         }
         Rows(rows)
@@ -223,7 +223,7 @@ fn find(
         }
     };
     let expand = |node: u32, reached: &mut Reached<'_>| {
-        for row in &rows.0[size(node)] {
+        for row in &rows.0[to_usize(node)] {
             if reached.is_done() {
                 return;
             }
@@ -237,9 +237,9 @@ fn apply(board: &mut Board<'_>, levels: &mut Levels, rows: &mut Rows, path: &Aug
     for (node, step) in path.backwards() {
         let Step::Move { row, from } = step else { continue };
         board.replace(row, from, node);
-        rows.0[size(node)].push(row);
+        rows.0[to_usize(node)].push(row);
         if from != NO_NODE {
-            rows.0[size(from)].retain(|other| *other != row);
+            rows.0[to_usize(from)].retain(|other| *other != row);
         }
     }
     follow(levels, path);
@@ -254,11 +254,11 @@ fn anywhere(board: &Board<'_>, levels: &Levels, row: usize) -> Option<u32> {
     let slots = board.slots_of(row);
     let takers = board.racks.iter().flat_map(|rack| rack.takers.iter().copied());
     let is_free = |node: &u32| {
-        !slots.contains(node) && board.load[size(*node)] < board.node_entries[size(*node)].capacity
+        !slots.contains(node) && board.load[to_usize(*node)] < board.node_entries[to_usize(*node)].capacity
     };
     takers.filter(is_free).min_by_key(|node| {
-        let node_entry = &board.node_entries[size(*node)];
-        let excess = (levels.amount[size(*node)] + 1).saturating_sub(levels.quota[size(*node)]);
+        let node_entry = &board.node_entries[to_usize(*node)];
+        let excess = (levels.amount[to_usize(*node)] + 1).saturating_sub(levels.quota[to_usize(*node)]);
         let excess = (u128::from(excess) << 32) / u128::from(node_entry.weight);
         let breaks_rule = !board.has_room(row, node_entry.rack, NO_NODE);
         (

@@ -8,9 +8,9 @@
 //! The Bellman-Ford algorithm finds the cycles. It examines each arc up to as many times as there are vertices, so it
 //! suits plans with a few thousand arcs. For larger plans, the certificate shows how far they are from the lower bound.
 
-use super::super::size;
 use super::board::{Board, NO_NODE};
 use super::quota::Levels;
+use crate::base::primitives::to_usize;
 
 /// Maximum number of times that arcs are examined, for all cycles together: a few seconds at worst.
 ///
@@ -116,9 +116,9 @@ fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
                 let there = slots.contains(node);
                 let effect = Some((number, *node, !there));
                 arcs.push(if there {
-                    Arc { from: size(*node), to: at, cost: -cost, effect }
+                    Arc { from: to_usize(*node), to: at, cost: -cost, effect }
                 } else {
-                    Arc { from: at, to: size(*node), cost, effect }
+                    Arc { from: at, to: to_usize(*node), cost, effect }
                 });
             }
         }
@@ -165,10 +165,10 @@ fn take(board: &mut Board<'_>, levels: &mut Levels, circle: &[Arc]) {
     let effects = || circle.iter().filter_map(|arc| arc.effect);
     for (row, leaving, _) in effects().filter(|(_, _, gets)| !gets) {
         board.replace(row, leaving, NO_NODE);
-        levels.amount[size(leaving)] -= 1;
+        levels.amount[to_usize(leaving)] -= 1;
     }
     for (row, node, _) in effects().filter(|(_, _, gets)| *gets) {
         board.replace(row, NO_NODE, node);
-        levels.amount[size(node)] += 1;
+        levels.amount[to_usize(node)] += 1;
     }
 }

@@ -11,9 +11,10 @@
 use core::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::super::{hash, size};
+use super::super::hash;
 use super::board::{Board, NO_NODE};
 use super::quota::Levels;
+use crate::base::primitives::to_usize;
 
 /// Replicas that could not be placed by a direct move.
 #[derive(Default)]
@@ -41,7 +42,7 @@ pub(super) fn fill(board: &mut Board<'_>, levels: &mut Levels) -> Left {
             let cap = |taker: u32| spread.has_room(board, topic, taker);
             if let Some(taker) = takers.take(board, levels, row, *node, cap) {
                 board.put(slot, taker);
-                levels.amount[size(*node)] -= 1;
+                levels.amount[to_usize(*node)] -= 1;
                 spread.add(topic, taker);
             }
         }
@@ -58,7 +59,7 @@ fn fill_vacancies(board: &mut Board<'_>, levels: &mut Levels, takers: &mut Taker
     }
     let mut spread = OneTopic::new(board);
     for row in 0..board.rows.len() {
-        for slot in size(board.rows[row].first)..size(board.rows[row].end) {
+        for slot in to_usize(board.rows[row].first)..to_usize(board.rows[row].end) {
             if board.slots[slot] != NO_NODE {
                 continue;
             }
@@ -66,7 +67,7 @@ fn fill_vacancies(board: &mut Board<'_>, levels: &mut Levels, takers: &mut Taker
             match takers.take(board, levels, row, NO_NODE, |taker| spread.has_room(board, taker)) {
                 Some(taker) => {
                     board.put(slot, taker);
-                    spread.counts[size(taker)] += 1;
+                    spread.counts[to_usize(taker)] += 1;
                 }
                 None => left.vacancies.push((row, slot)),
             }
@@ -84,17 +85,17 @@ type Movable = (u64, Reverse<u64>, Reverse<usize>, usize);
 /// needed, so a heap is cheaper than sorting.
 fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
     let mut place = vec![usize::MAX; board.node_entries.len()];
-    nodes.iter().enumerate().for_each(|(number, node)| place[size(*node)] = number);
+    nodes.iter().enumerate().for_each(|(number, node)| place[to_usize(*node)] = number);
     let mut found: Vec<Vec<Movable>> = vec![Vec::new(); nodes.len()];
     // The last topic seen on each node, and how often it was seen.
     let mut seen = vec![(u32::MAX, 0_u64); nodes.len()];
     for (number, row) in board.rows.iter().enumerate() {
-        for slot in size(row.first)..size(row.end) {
+        for slot in to_usize(row.first)..to_usize(row.end) {
             let node = board.slots[slot];
-            if node == NO_NODE || place[size(node)] == usize::MAX {
+            if node == NO_NODE || place[to_usize(node)] == usize::MAX {
                 continue;
             }
-            let at = place[size(node)];
+            let at = place[to_usize(node)];
             seen[at] = if seen[at].0 == row.topic { (row.topic, seen[at].1 + 1) } else { (row.topic, 1) };
             found[at].push((seen[at].1, Reverse(hash::place(row.key)), Reverse(slot), number));
         }
@@ -126,9 +127,9 @@ impl Takers {
 
     fn entry(board: &Board<'_>, levels: &Levels, node: u32) -> (u64, u64, u32) {
         let missing = levels.missing(node);
-        let part = (u128::from(missing) << 32) / u128::from(levels.quota[size(node)].max(1));
+        let part = (u128::from(missing) << 32) / u128::from(levels.quota[to_usize(node)].max(1));
         let part = u64::try_from(part).expect("at most one");
-        (part, hash::score(board.node_entries[size(node)].hash, hash::place(missing)), node)
+        (part, hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing)), node)
     }
 
     /// Chooses a node for a replica of a row, when the replica on `leaving` is removed. Nodes for which `has_room` is
@@ -165,7 +166,7 @@ impl Takers {
                 .max_by_key(|rack| (self.missing[*rack], hash::score(key, board.racks[*rack].hash)))?;
             if let Some(node) = self.pop(board, row, rack, &has_room) {
                 self.missing[rack] -= 1;
-                levels.amount[size(node)] += 1;
+                levels.amount[to_usize(node)] += 1;
                 if levels.missing(node) > 0 {
                     self.queues[rack].push(Takers::entry(board, levels, node));
                 }
@@ -224,16 +225,16 @@ impl OneTopic {
         for row in board.rows[row - first..].iter().take_while(|row| row.topic == topic) {
             self.total += u64::from(row.end - row.first);
             for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE) {
-                self.counts[size(*node)] += 1;
+                self.counts[to_usize(*node)] += 1;
             }
         }
     }
 
     fn has_room(&self, board: &Board<'_>, node: u32) -> bool {
         is_below_twice(
-            self.counts[size(node)],
+            self.counts[to_usize(node)],
             self.total,
-            board.node_entries[size(node)].weight,
+            board.node_entries[to_usize(node)].weight,
             self.weights,
         )
     }
@@ -257,11 +258,13 @@ impl Spread {
         let mut spread = Spread { counts: BTreeMap::new(), totals: Vec::new(), weights: weights(board) };
         let mut misses = vec![false; board.node_entries.len()];
         let waiting = takers.queues.iter().flat_map(BinaryHeap::iter);
-        waiting.for_each(|(_, _, node)| misses[size(*node)] = true);
+        waiting.for_each(|(_, _, node)| misses[to_usize(*node)] = true);
         for row in &board.rows {
-            spread.totals.resize(size(row.topic) + 1, 0);
-            spread.totals[size(row.topic)] += u64::from(row.end - row.first);
-            for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE && misses[size(**node)]) {
+            spread.totals.resize(to_usize(row.topic) + 1, 0);
+            spread.totals[to_usize(row.topic)] += u64::from(row.end - row.first);
+            for node in
+                board.slots_of(row).iter().filter(|node| **node != NO_NODE && misses[to_usize(**node)])
+            {
                 spread.add(row.topic, *node);
             }
         }
@@ -274,12 +277,17 @@ impl Spread {
 
     fn has_room(&self, board: &Board<'_>, topic: u32, node: u32) -> bool {
         let count = self.counts.get(&(topic, node)).copied().unwrap_or(0);
-        is_below_twice(count, self.totals[size(topic)], board.node_entries[size(node)].weight, self.weights)
+        is_below_twice(
+            count,
+            self.totals[to_usize(topic)],
+            board.node_entries[to_usize(node)].weight,
+            self.weights,
+        )
     }
 }
 
 /// Returns the total weight of the nodes that take replicas.
 fn weights(board: &Board<'_>) -> u64 {
     let takers = board.racks.iter().flat_map(|rack| &rack.takers);
-    takers.map(|node| u64::from(board.node_entries[size(*node)].weight)).sum()
+    takers.map(|node| u64::from(board.node_entries[to_usize(*node)].weight)).sum()
 }

@@ -9,10 +9,10 @@
 //! If the first replica of a partition is on an unavailable node, the order stays as it is, because that node is
 //! expected back.
 
-use super::super::size;
 use super::board::{Board, NO_NODE};
 use super::chain::{self, Reached, Step};
 use super::quota::{self, Levels};
+use crate::base::primitives::to_usize;
 
 /// Changes the order of replicas until leaderships are as balanced as possible.
 pub(super) fn balance(board: &mut Board<'_>) {
@@ -24,14 +24,14 @@ pub(super) fn balance(board: &mut Board<'_>) {
     let mut led = vec![Vec::new(); board.node_entries.len()];
     for (number, row) in board.rows.iter().enumerate() {
         if let Some(first) = leader(board, row) {
-            led[size(first)].push(number);
+            led[to_usize(first)].push(number);
         }
     }
     over.iter().for_each(|node| hand_over(board, &mut levels, &mut led, *node));
     for node in over {
         while levels.is_over(node) {
             let expand = |from: u32, reached: &mut Reached<'_>| {
-                for row in &led[size(from)] {
+                for row in &led[to_usize(from)] {
                     successors(board, *row).for_each(|other| reached.by_move(other, *row, from));
                     if reached.is_done() {
                         return;
@@ -42,9 +42,10 @@ pub(super) fn balance(board: &mut Board<'_>) {
             for (to, step) in path.backwards() {
                 let Step::Move { row, from } = step else { continue };
                 lead(board, row, to);
-                let place = led[size(from)].iter().position(|other| *other == row).expect("it leads the row");
-                led[size(from)].swap_remove(place);
-                led[size(to)].push(row);
+                let place =
+                    led[to_usize(from)].iter().position(|other| *other == row).expect("it leads the row");
+                led[to_usize(from)].swap_remove(place);
+                led[to_usize(to)].push(row);
             }
             chain::follow(&mut levels, &path);
         }
@@ -55,16 +56,16 @@ pub(super) fn balance(board: &mut Board<'_>) {
 /// possible.
 fn hand_over(board: &mut Board<'_>, levels: &mut Levels, led: &mut [Vec<usize>], node: u32) {
     let mut place = 0;
-    while levels.is_over(node) && place < led[size(node)].len() {
-        let row = led[size(node)][place];
+    while levels.is_over(node) && place < led[to_usize(node)].len() {
+        let row = led[to_usize(node)][place];
         let best = successors(board, row).max_by_key(|other| levels.missing(*other));
         match best.filter(|other| levels.missing(*other) > 0) {
             Some(other) => {
-                led[size(node)].swap_remove(place);
-                led[size(other)].push(row);
+                led[to_usize(node)].swap_remove(place);
+                led[to_usize(other)].push(row);
                 lead(board, row, other);
-                levels.amount[size(node)] -= 1;
-                levels.amount[size(other)] += 1;
+                levels.amount[to_usize(node)] -= 1;
+                levels.amount[to_usize(other)] += 1;
             }
             None => place += 1,
         }
@@ -81,7 +82,7 @@ fn successors(board: &Board<'_>, row: usize) -> impl Iterator<Item = u32> {
 pub(super) fn counts(board: &Board<'_>) -> Vec<u64> {
     let mut led = vec![0; board.node_entries.len()];
     for first in board.rows.iter().filter_map(|row| leader(board, row)) {
-        led[size(first)] += 1;
+        led[to_usize(first)] += 1;
     }
     led
 }
@@ -93,7 +94,7 @@ fn leader(board: &Board<'_>, row: &super::board::Row) -> Option<u32> {
 
 /// Makes a node the first one in a row. The others keep their order.
 fn lead(board: &mut Board<'_>, row: usize, node: u32) {
-    let (first, end) = (size(board.rows[row].first), size(board.rows[row].end));
+    let (first, end) = (to_usize(board.rows[row].first), to_usize(board.rows[row].end));
     let slots = &mut board.slots[first..end];
     let place = slots.iter().position(|slot| *slot == node).expect("it has a replica");
     slots[..=place].rotate_right(1);

@@ -14,8 +14,8 @@
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::super::size;
 use super::board::{Board, NO_NODE};
+use crate::base::primitives::{saturating_u32, to_usize};
 
 /// Current and intended amount of each node: replicas or leaderships.
 pub(super) struct Levels {
@@ -31,7 +31,7 @@ pub(super) struct Levels {
 
 impl Levels {
     pub(super) fn missing(&self, node: u32) -> u64 {
-        self.quota[size(node)].saturating_sub(self.amount[size(node)])
+        self.quota[to_usize(node)].saturating_sub(self.amount[to_usize(node)])
     }
 
     /// Returns the nodes that are above their quota.
@@ -47,7 +47,7 @@ impl Levels {
     }
 
     pub(super) fn is_over(&self, node: u32) -> bool {
-        self.amount[size(node)] > self.quota[size(node)]
+        self.amount[to_usize(node)] > self.quota[to_usize(node)]
     }
 }
 
@@ -68,7 +68,7 @@ struct Taker {
 
 impl Taker {
     fn new(board: &Board<'_>, node: u32, amount: u64, most: u64) -> Taker {
-        let node_entry = &board.node_entries[size(node)];
+        let node_entry = &board.node_entries[to_usize(node)];
         let burden = (u128::from(node_entry.burden) << 32) / u128::from(node_entry.weight);
         Taker { node, weight: u64::from(node_entry.weight), most, amount, burden, hash: node_entry.hash }
     }
@@ -85,8 +85,8 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
     let bounds = Bounds::of(board);
     let mut free: Vec<usize> = (0..board.racks.len()).collect();
     let taker = |node: &u32| {
-        let most = board.node_entries[size(*node)].capacity.min(bounds.rows);
-        Taker::new(board, *node, board.load[size(*node)], most)
+        let most = board.node_entries[to_usize(*node)].capacity.min(bounds.rows);
+        Taker::new(board, *node, board.load[to_usize(*node)], most)
     };
     let takers: Vec<Vec<Taker>> =
         board.racks.iter().map(|rack| rack.takers.iter().map(taker).collect()).collect();
@@ -97,7 +97,8 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
         let all: Vec<Taker> = free.iter().flat_map(|rack| takers[*rack].iter().copied()).collect();
         let shares = shares(&all, total);
         let share_of = |rack: usize| {
-            let inside = shares.iter().filter(|(taker, _)| board.node_entries[size(taker.node)].rack == rack);
+            let inside =
+                shares.iter().filter(|(taker, _)| board.node_entries[to_usize(taker.node)].rack == rack);
             inside.map(|(_, share)| *share).collect::<Vec<Share>>()
         };
         let Some(over) = free.iter().position(|rack| sum_exceeds(&share_of(*rack), bounds.rack[*rack]))
@@ -110,7 +111,7 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
         total -= bounds.rack[rack];
     }
     let bound = |taker: &Taker| {
-        let rack = board.node_entries[size(taker.node)].rack;
+        let rack = board.node_entries[to_usize(taker.node)].rack;
         (rack, bounds.rack[rack])
     };
     hand_out(&mut levels, &found, bounds.total, bound);
@@ -121,7 +122,7 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
 pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Levels {
     let mut levels =
         Levels { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
-    let taker = |node: &u32| Taker::new(board, *node, led[size(*node)], board.load[size(*node)]);
+    let taker = |node: &u32| Taker::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
     let takers: Vec<Taker> = board.racks.iter().flat_map(|rack| &rack.takers).map(taker).collect();
     let total = takers.iter().map(|taker| taker.amount).sum();
     let shares = shares(&takers, total);
@@ -141,8 +142,7 @@ struct Bounds {
 impl Bounds {
     fn of(board: &Board<'_>) -> Bounds {
         let mut bounds = Bounds { total: 0, rows: 0, rack: vec![0; board.racks.len()] };
-        let takers: Vec<u32> =
-            board.racks.iter().map(|rack| u32::try_from(rack.takers.len()).unwrap_or(u32::MAX)).collect();
+        let takers: Vec<u32> = board.racks.iter().map(|rack| saturating_u32(rack.takers.len())).collect();
         // Rows of one shape take the same number of replicas from each rack. So they are counted instead of processed
         // one by one.
         let mut shapes = BTreeMap::new();
@@ -178,7 +178,7 @@ impl Bounds {
             .map(|rack| {
                 let inside = board.racks[rack].takers.iter();
                 let inside: u64 = inside
-                    .map(|node| board.node_entries[size(*node)].capacity.min(bounds.rows))
+                    .map(|node| board.node_entries[to_usize(*node)].capacity.min(bounds.rows))
                     .fold(0, u64::saturating_add);
                 bounds.rack[rack] = bounds.rack[rack].min(inside);
                 bounds.rack[rack]
@@ -245,7 +245,7 @@ fn hand_out(
     let mut in_rack = BTreeMap::new();
     let mut left = total;
     for (taker, share) in shares {
-        let node = size(taker.node);
+        let node = to_usize(taker.node);
         levels.floor[node] = share.whole;
         levels.ceil[node] = share.whole + u64::from(share.rest > 0);
         levels.quota[node] = share.whole;
@@ -262,7 +262,7 @@ fn hand_out(
         let (rack, bound) = rack(taker);
         let inside = in_rack.get_mut(&rack).expect("each taker was counted");
         if left > 0 && *inside < bound {
-            levels.quota[size(taker.node)] += 1;
+            levels.quota[to_usize(taker.node)] += 1;
             *inside += 1;
             left -= 1;
         }

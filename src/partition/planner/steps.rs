@@ -246,6 +246,7 @@ impl Loads {
 mod tests {
     use super::*;
     use crate::base::id::TopicId;
+    use crate::base::primitives::to_usize;
 
     fn ids(numbers: &[u64]) -> Vec<NodeId> {
         numbers.iter().map(|number| NodeId::new(*number).unwrap()).collect()
@@ -279,7 +280,7 @@ mod tests {
     fn execute(changes: &[Change], state: &mut [Vec<NodeId>], limits: Limits) -> Vec<Vec<(u32, Vec<u64>)>> {
         let mut steps = Vec::new();
         loop {
-            let of = |partition: PartitionId| state.get(usize::try_from(partition.number).unwrap());
+            let of = |partition: PartitionId| state.get(to_usize(partition.number));
             let schedule = next(changes, |partition| of(partition).map(|r| current_state(r)), limits);
             if schedule.start.is_empty() {
                 assert!(schedule.is_finished(), "{schedule:?}");
@@ -287,7 +288,7 @@ mod tests {
             }
             steps.push(targets(&schedule));
             for start in schedule.start {
-                state[usize::try_from(start.partition.number).unwrap()] = start.target;
+                state[to_usize(start.partition.number)] = start.target;
             }
         }
     }

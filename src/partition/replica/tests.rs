@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::io::{Acks, Answer, Batch, Fetch, FetchRefusal, Fetched};
 use super::*;
 use crate::base::id::{BootId, LogIndex, PartitionEpoch, RequestId, Token, TopicId};
+use crate::base::primitives::to_u64;
 use crate::base::time::WallSeconds;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{
@@ -95,7 +96,7 @@ impl World {
         for (epoch, place) in records.iter().zip(0..) {
             epochs.begin(LeaderEpoch::new(*epoch), offset(place));
         }
-        let end = offset(u64::try_from(records.len()).unwrap());
+        let end = offset(to_u64(records.len()));
         let stored = Stored { log: Extent::stored(offset(0), end), epochs, high_watermark: offset(0) };
         let own = (id(node), self.session(node));
         Replica::start(own, self.partition, Settings::default(), stored, self.view(), at(0))
@@ -419,7 +420,7 @@ fn follower_truncates_divergent_records() {
         let fetch = follower.fetch().unwrap().1;
         let answer = Answer::Diverges { epoch: LeaderEpoch::new(epoch), end: offset(end) };
         let was_cut = follower.fetched(&Fetched { fetch, answer }, Vec::new());
-        assert_eq!(was_cut, follower.log().end < offset(u64::try_from(records.len()).unwrap()));
+        assert_eq!(was_cut, follower.log().end < offset(to_u64(records.len())));
         effects(&mut follower);
         follower.log().end.value()
     };

@@ -10,6 +10,7 @@ use super::reading::Found;
 use super::tail::length;
 use super::{Due as _, Replicas};
 use crate::base::id::{Offset, PartitionId, RequestId};
+use crate::base::primitives::to_usize;
 use crate::base::time::{Instant, WallSeconds};
 use crate::partition::replica::io::{Batch, OffsetError};
 
@@ -89,7 +90,7 @@ impl Replicas {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
             return 0;
         }
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.settings.answer_bytes);
+        let bytes = to_usize(bytes).min(self.settings.answer_bytes);
         match hosted.find(id, from..until, bytes) {
             Found::InMemory(batches) => {
                 let bytes = length(&batches);

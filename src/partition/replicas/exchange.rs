@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::io::{Answer, Consume, PartitionRequest, PartitionRequestError, Produce};
 use crate::base::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_usize;
 use crate::partition::replica::io::Stamp;
 
 /// Lowest feature level with exchanges, opaque batches, and followers that accept several responses to one fetch.
@@ -126,7 +127,7 @@ impl Question {
     /// Returns the bytes of records that it asks for without waiting for new ones.
     pub(crate) fn backlog(&self) -> usize {
         let consume = self.consume().filter(|consume| consume.wait.is_zero());
-        consume.map_or(0, |consume| usize::try_from(consume.bytes).unwrap_or(usize::MAX))
+        consume.map_or(0, |consume| to_usize(consume.bytes))
     }
 
     /// Returns whether its answer is due soon, so that it is worth an exchange of its own.

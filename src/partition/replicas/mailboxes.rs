@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::exchange::{Exchange, MailboxId, Question, bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
 use crate::base::id::{NodeEpoch, PartitionId, RequestId};
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::base::{effort, flow};
 
@@ -127,8 +128,7 @@ impl Mailboxes {
         }
         self.last += 1;
         let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
-        let bytes =
-            usize::try_from(exchange.bytes).unwrap_or(usize::MAX).clamp(1, flow::BYTES_MAX / flow::PIECES);
+        let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::PIECES);
         let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
         self.of.entry(exchange.session).or_insert_with(new).polls.push_back(poll);
         self.changed.insert(exchange.session);

@@ -98,6 +98,7 @@ use super::replica::{Replica, View};
 use super::retention::{Keep, Retention};
 use crate::base::effort;
 use crate::base::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
+use crate::base::primitives::{saturating_u32, to_u64};
 use crate::base::time::{Instant, WallSeconds};
 
 pub use self::settings::Settings;
@@ -309,7 +310,7 @@ impl Replicas {
             match effect {
                 Effect::Append(batch) => {
                     let bytes = batch.records.len();
-                    let length = u32::try_from(bytes).unwrap_or(u32::MAX);
+                    let length = saturating_u32(bytes);
                     // An uncommitted batch was written just now. A committed one comes from a leader, to a follower
                     // that catches up.
                     if batch.end() > hosted.replica.high_watermark() {
@@ -433,7 +434,7 @@ impl Replicas {
                 } else {
                     break;
                 };
-                effort::spend(10 + u64::try_from(bytes / 100).unwrap_or(u64::MAX));
+                effort::spend(10 + to_u64(bytes / 100));
                 count += 1 + bytes / BYTES_PER_WORK_UNIT;
             }
         }

@@ -8,6 +8,7 @@ use super::exchange::{Addressed, Exchange, Question};
 use super::hosted::Wanted;
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, RequestId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::partition::records;
 use crate::partition::replica::io::{Acks, ProduceError, Stamp};
@@ -144,7 +145,7 @@ impl Replicas {
     fn validate_produce(&self, produce: &Produce) -> Result<(), PartitionRequestError> {
         let (length, limit) = (produce.records.len(), self.settings.batch_bytes_max);
         if length > limit {
-            let in_bytes = |length| u64::try_from(length).unwrap_or(u64::MAX);
+            let in_bytes = |length| to_u64(length);
             return Err(PartitionRequestError::TooLarge { length: in_bytes(length), limit: in_bytes(limit) });
         }
         if produce.count == 0 {

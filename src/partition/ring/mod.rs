@@ -13,7 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{hash, size};
+use super::hash;
+use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;
@@ -209,7 +210,7 @@ impl HashRing {
             }
             more += self.points_of(node)?;
         }
-        if wide(self.ring.len()) + more > u64::from(u32::MAX) {
+        if to_u64(self.ring.len()) + more > u64::from(u32::MAX) {
             return Err(RingError::Full);
         }
         let mut new_points: Vec<(u64, u32)> = Vec::new();
@@ -218,7 +219,7 @@ impl HashRing {
             let hashed = hash::node(&node.id);
             let points = u32::try_from(self.points_of(&node)?).expect("it is within the bound");
             new_points.extend((0..points).map(|point| (hash::point(hashed, point), number)));
-            self.nodes[size(number)] = Some(node);
+            self.nodes[to_usize(number)] = Some(node);
         }
         self.merge(new_points);
         Ok(())
@@ -231,7 +232,7 @@ impl HashRing {
     /// Returns [`RingError::Unknown`] if the node is not on the ring.
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
         let number = self.numbers.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
-        self.nodes[size(number)] = None;
+        self.nodes[to_usize(number)] = None;
         self.ring.retain(|(_, owner)| *owner != number);
         self.build_index();
         Ok(())
@@ -239,7 +240,7 @@ impl HashRing {
 
     /// Returns the nodes in ascending order of ID.
     pub fn nodes(&self) -> impl Iterator<Item = &RingNode> {
-        self.numbers.values().filter_map(|number| self.nodes[size(*number)].as_ref())
+        self.numbers.values().filter_map(|number| self.nodes[to_usize(*number)].as_ref())
     }
 
     /// Returns the number of nodes.
@@ -352,15 +353,16 @@ impl HashRing {
         if self.is_empty() {
             return Err(RingError::Empty);
         }
-        let mut room = self.room(wide(keys.len()), permille);
+        let mut room = self.room(to_u64(keys.len()), permille);
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_by_key(|number| (hash::place(keys[*number]), keys[*number], *number));
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for number in order {
             let start = self.next(hash::place(keys[number]));
             let way = (0..self.ring.len()).map(|step| self.ring[(start + step) % self.ring.len()].1);
-            let owner = way.into_iter().find(|owner| room[size(*owner)] > 0).expect("there is room for all");
-            room[size(owner)] -= 1;
+            let owner =
+                way.into_iter().find(|owner| room[to_usize(*owner)] > 0).expect("there is room for all");
+            room[to_usize(owner)] -= 1;
             owners[number] = owner;
         }
         Ok(owners.into_iter().filter_map(|owner| self.id_of(owner)).collect())
@@ -371,7 +373,7 @@ impl HashRing {
         let total: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
         let bound = |weight: u32| {
             let share = u128::from(keys) * u128::from(weight) * (1000 + u128::from(permille));
-            u64::try_from(share.div_ceil(total.max(1) * 1000)).unwrap_or(u64::MAX)
+            saturating_u64(share.div_ceil(total.max(1) * 1000))
         };
         self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| bound(node.weight))).collect()
     }
@@ -382,17 +384,17 @@ impl HashRing {
     }
 
     fn id_of(&self, number: u32) -> Option<&str> {
-        self.ids.get(size(number)).map(|id| &**id)
+        self.ids.get(to_usize(number)).map(|id| &**id)
     }
 
     fn shares_rack(&self, number: u32, chosen: &[u32]) -> bool {
-        chosen.iter().any(|other| self.racks[size(*other)] == self.racks[size(number)])
+        chosen.iter().any(|other| self.racks[to_usize(*other)] == self.racks[to_usize(number)])
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
     fn next(&self, place: u64) -> usize {
-        let cell = if self.bits == 0 { 0 } else { size_of(place >> (u64::BITS - self.bits)) };
-        let mut at = size(self.index[cell]);
+        let cell = if self.bits == 0 { 0 } else { to_usize(place >> (u64::BITS - self.bits)) };
+        let mut at = to_usize(self.index[cell]);
         let upper = upper_half(place);
         while self.brief.get(at).is_some_and(|(point, _)| *point < upper) {
             at += 1;
@@ -431,7 +433,7 @@ impl HashRing {
     /// blocks.
     fn merge(&mut self, mut new: Vec<(u64, u32)>) {
         let nodes = &self.nodes;
-        let id = |number: u32| nodes[size(number)].as_ref().map(|node| node.id.as_str());
+        let id = |number: u32| nodes[to_usize(number)].as_ref().map(|node| node.id.as_str());
         let order = |a: &(u64, u32), b: &(u64, u32)| a.0.cmp(&b.0).then_with(|| id(a.1).cmp(&id(b.1)));
         new.sort_unstable_by(order);
         let mut merged = Vec::with_capacity(self.ring.len() + new.len());
@@ -481,14 +483,6 @@ impl HashRing {
 
 fn upper_half(place: u64) -> u32 {
     u32::try_from(place >> u32::BITS).expect("half of it")
-}
-
-fn size_of(number: u64) -> usize {
-    usize::try_from(number).expect("a cell of the index")
-}
-
-fn wide(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What a ring promises: minimal moves, whatever the order; and every small case.
 
 use super::*;
+use crate::base::primitives::to_usize;
 
 fn ring(ids: &[&str]) -> HashRing {
     let mut ring = HashRing::new(128);
@@ -163,7 +164,7 @@ fn replicas_match_a_walk_around_the_whole_ring() {
             let mut seen = BTreeSet::new();
             let numbers =
                 after.iter().chain(before).map(|(_, number)| *number).filter(|number| seen.insert(*number));
-            let nodes = numbers.map(|number| ring.nodes[size(number)].as_ref().unwrap());
+            let nodes = numbers.map(|number| ring.nodes[to_usize(number)].as_ref().unwrap());
             let mut taken = BTreeSet::new();
             let (first, rest): (Vec<&RingNode>, Vec<&RingNode>) =
                 nodes.partition(|node| node.rack.clone().is_none_or(|rack| taken.insert(rack)));

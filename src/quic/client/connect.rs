@@ -10,6 +10,7 @@ use super::connections::Connections;
 use super::simulated::SimulatedTransport;
 use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
 use crate::base::id::PeerName;
+use crate::base::primitives::to_usize;
 use crate::base::rng::Seed;
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
@@ -68,7 +69,7 @@ impl Client {
             nodes: Mutex::new(Nodes::new(config.addresses)),
             discovers_at: 0.into(),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
-            proposals: Semaphore::new(usize::try_from(super::PROPOSALS).unwrap_or_default()),
+            proposals: Semaphore::new(to_usize(super::PROPOSALS)),
         };
         Client { shared: Arc::new(shared), namespace: Namespace::default() }
     }

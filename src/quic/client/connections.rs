@@ -5,7 +5,7 @@
 //! separate streams and never delay a write. Exchanges of records have a stream for each direction, with a low priority.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::request_stream::RequestStream;
 use crate::application::access::CertificateId;
 use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::primitives::lock;
 use crate::client::Failure;
 use crate::node::extension::exchange::Direction;
 use crate::node::{Caller, Members, Request};
@@ -129,7 +130,7 @@ impl Connections {
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
     fn open_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
-        let node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let node_connections = lock(&self.node_connections);
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
         let stream = match traffic {
             Traffic::Requests => node_connection.request_stream.as_ref(),
@@ -143,7 +144,7 @@ impl Connections {
     ///
     /// Such a connection closes when its requests have been answered. The next request resolves the name again.
     pub(super) fn check_against(&self, members: &Members) {
-        let mut node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut node_connections = lock(&self.node_connections);
         node_connections.retain(|address, slot| {
             let Some(found) = slot.try_lock().ok().and_then(|connection| connection.node) else {
                 return true;
@@ -163,14 +164,14 @@ impl Connections {
 
     /// Returns why there is no connection to this address yet.
     fn why_unconnected(&self, address: &PeerName) -> String {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = lock(&self.failures);
         failures.get(address).cloned().unwrap_or_else(|| "it does not answer".to_owned())
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
     async fn request_stream(&self, address: &PeerName, traffic: Traffic) -> Result<RequestStream, Failure> {
         let slot = {
-            let mut node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut node_connections = lock(&self.node_connections);
             Arc::clone(node_connections.entry(address.clone()).or_default())
         };
         let began = Instant::now();
@@ -188,7 +189,7 @@ impl Connections {
         let connecting = tokio::spawn(async move {
             let connected = connecting.await;
             {
-                let mut failures = failures.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut failures = lock(&failures);
                 match &connected {
                     Ok(_) => _ = failures.remove(&address),
                     Err(dial_error) => _ = failures.insert(address, dial_error.reason.clone()),

@@ -6,7 +6,7 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Client;
 use crate::base::id::PeerName;
+use crate::base::primitives::{lock, unpoisoned};
 use crate::client::{Channel, Failure, Outcome};
 use crate::node::extension::exchange::Direction;
 use crate::node::{Reply, Request};
@@ -66,7 +67,7 @@ impl Exchanges {
 
     /// Returns the channel to a node, and starts its task if there is none.
     pub(super) fn link(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = lock(&self.links);
         let start = || {
             let channel = Channel::new(direction, self.client.stream("exchanges"));
             let state = Mutex::new(State { channel, callers: BTreeMap::new(), progressed: None });
@@ -88,11 +89,11 @@ impl Exchanges {
             let (client, address, link) = (self.client.clone(), address.clone(), Arc::clone(&link));
             let task = self.runtime.spawn(async move {
                 let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
-                link.state().deliver(caller, (None, outcome));
+                lock(&link.state).deliver(caller, (None, outcome));
             });
             Way::Alone(task.abort_handle())
         } else {
-            let mut state = link.state();
+            let mut state = lock(&link.state);
             let tag = state.channel.submit(addressed);
             state.callers.insert(tag, caller);
             link.wakes_task.notify_one();
@@ -104,11 +105,7 @@ impl Exchanges {
 
 impl Drop for Exchanges {
     fn drop(&mut self) {
-        self.links
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .for_each(|(_, task)| task.abort());
+        unpoisoned(self.links.get_mut()).values().for_each(|(_, task)| task.abort());
     }
 }
 
@@ -123,20 +120,16 @@ impl State {
 }
 
 impl Link {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the size of the window in bytes, and whether it has room for reading ahead.
     pub(super) fn window(&self) -> (usize, bool) {
-        let state = self.state();
+        let state = lock(&self.state);
         (state.channel.limit(), state.channel.has_room())
     }
 
     async fn run(self: Arc<Link>, client: Client, address: PeerName) {
         let mut calls = JoinSet::new();
         loop {
-            let wake_at = self.state().channel.deadline(client.now());
+            let wake_at = lock(&self.state).channel.deadline(client.now());
             tokio::select! {
                 biased;
                 Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
@@ -146,7 +139,9 @@ impl Link {
             // Callers that were woken together ask together.
             yield_now().await;
             loop {
-                let Some((number, request)) = self.state().channel.next_exchange(client.now()) else { break };
+                let Some((number, request)) = lock(&self.state).channel.next_exchange(client.now()) else {
+                    break;
+                };
                 let (own, address) = (client.clone(), address.clone());
                 let mut call = Box::pin(async move {
                     (number, own.attempt(&address, request, Instant::now() + SILENCE_MAX).await)
@@ -161,7 +156,7 @@ impl Link {
     }
 
     fn answered(&self, client: &Client, number: u64, outcome: Result<Reply, Failure>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.channel.answered(client.now(), number, outcome);
         while let Some((tag, outcome)) = state.channel.poll() {
             if let Some(caller) = state.callers.remove(&tag) {
@@ -174,14 +169,14 @@ impl Link {
 impl Ticket {
     /// Returns the time at which the node has last sent records, for any partition.
     pub(super) fn progressed(&self) -> Option<Instant> {
-        self.link.state().progressed
+        lock(&self.link.state).progressed
     }
 
     /// Withdraws the question. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.way.take() {
             Some(Way::Tagged(tag)) => {
-                let mut state = self.link.state();
+                let mut state = lock(&self.link.state);
                 state.callers.remove(&tag);
                 return state.channel.withdraw(tag);
             }

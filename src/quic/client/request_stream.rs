@@ -4,11 +4,12 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::Connection;
 use tokio::sync::{Notify, oneshot};
 
+use crate::base::primitives::lock;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::connection::trust::Trusted;
@@ -101,11 +102,11 @@ impl RequestStream {
 
     /// Returns the number of requests that wait for an answer.
     pub(in crate::quic) fn waiting(&self) -> usize {
-        self.0.shared.pending().answers.len()
+        lock(&self.0.shared.pending).answers.len()
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.0.connection.close_reason().is_none() && !self.0.shared.pending().is_closed
+        self.0.connection.close_reason().is_none() && !lock(&self.0.shared.pending).is_closed
     }
 
     /// Sends a request, and waits for its reply.
@@ -122,7 +123,7 @@ impl RequestStream {
         answered.map_err(|_| {
             let closed = self.0.connection.close_reason();
             let is_unread =
-                shared.pending().has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
+                lock(&shared.pending).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
             if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
         })
     }
@@ -130,7 +131,7 @@ impl RequestStream {
     /// Passes a request to the writer, and returns its ID.
     fn queue(&self, request: Request, answer: oneshot::Sender<Reply>) -> Result<u64, Failure> {
         let shared = &self.0.shared;
-        let mut pending = shared.pending();
+        let mut pending = lock(&shared.pending);
         if pending.is_closed {
             return Err(self.unsent());
         }
@@ -181,17 +182,13 @@ struct PendingRequest<'a> {
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.shared.pending().answers.remove(&self.id);
+        lock(&self.shared.pending).answers.remove(&self.id);
     }
 }
 
 impl Shared {
-    fn pending(&self) -> MutexGuard<'_, PendingRequests> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_full(&self) -> bool {
-        let pending = self.pending();
+        let pending = lock(&self.pending);
         pending.frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
     }
 
@@ -209,7 +206,7 @@ impl Shared {
     }
 
     fn close(&self) {
-        self.pending().is_closed = true;
+        lock(&self.pending).is_closed = true;
         self.has_frames.notify_one();
         self.has_room.notify_one();
     }
@@ -219,7 +216,7 @@ impl Shared {
         while !is_closed {
             self.has_frames.notified().await;
             {
-                let mut pending = self.pending();
+                let mut pending = lock(&self.pending);
                 core::mem::swap(&mut batch, &mut pending.frames);
                 is_closed = pending.is_closed;
             }
@@ -239,10 +236,10 @@ impl Reader {
     async fn deliver(self, mut replies: FrameReader) {
         while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
             if id == GOODBYE_ID {
-                self.0.pending().has_goodbye = true;
+                lock(&self.0.pending).has_goodbye = true;
                 break;
             }
-            let caller = self.0.pending().answers.remove(&id);
+            let caller = lock(&self.0.pending).answers.remove(&id);
             if let Some(answer) = caller {
                 let _ = answer.send(reply);
             }
@@ -253,7 +250,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.0.close();
-        self.0.pending().answers.clear();
+        lock(&self.0.pending).answers.clear();
     }
 }
 
@@ -266,10 +263,10 @@ mod tests {
     #[test]
     fn new_caller_does_not_overtake_those_that_wait_for_room() {
         let (shared, mut context) = (Shared::default(), Context::from_waker(Waker::noop()));
-        shared.pending().frames.resize(QUEUED_BYTES_MAX, 0);
+        lock(&shared.pending).frames.resize(QUEUED_BYTES_MAX, 0);
         let mut callers = [(); 3].map(|()| Box::pin(shared.room()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
-        shared.pending().frames.clear();
+        lock(&shared.pending).frames.clear();
         shared.has_room.notify_one();
         let [canceled, others @ ..] = callers;
         drop(canceled);

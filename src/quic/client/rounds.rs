@@ -6,11 +6,12 @@
 
 use core::time::Duration;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use crate::base::primitives::lock;
 use crate::quic::signal::{SetOnDrop, Signal};
 
 /// Maximum time that a round waits for the one before, in which a partition may be far away or unable to commit.
@@ -44,7 +45,7 @@ impl Rounds {
     }
 
     fn join(&self) -> Arc<Round> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         let before = match last.upgrade() {
             Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
             before => before.map(|before| before.over.signal.clone()),

@@ -1,7 +1,7 @@
 //! [`ClientSession`]: exactly-once commands. [`Numbers`] decides what is sent, and this module does the waiting.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
@@ -11,6 +11,7 @@ use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 use super::committed;
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
+use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_length};
 use crate::cluster_state::session::{Proposal, Ticket};
@@ -92,12 +93,12 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
-        if self.numbers().is_finished() {
+        if lock(&self.numbers).is_finished() {
             return Ok(());
         }
         let until = self.client.now() + self.client.patience();
         self.send(Ticket::END, &Bytes::new(), until).await?;
-        self.numbers().finish();
+        lock(&self.numbers).finish();
         self.freed.notify_waiters();
         Ok(())
     }
@@ -162,11 +163,11 @@ impl ClientSession {
     /// Sends a command until it is answered. Returns `None` if it has to be sent again under another number.
     async fn send(&self, number: u64, command: &Bytes, until: Instant) -> Result<Option<Reply>, ClientError> {
         let request = || {
-            let ticket = self.numbers().ticket(number);
+            let ticket = lock(&self.numbers).ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
         let (reply, call) = self.client.carry_out_until(until, &request, false).await?;
-        self.numbers().answered(self.client.now(), number, reply, &call)
+        lock(&self.numbers).answered(self.client.now(), number, reply, &call)
     }
 
     /// Assigns the next number as soon as one is available.
@@ -174,7 +175,7 @@ impl ClientSession {
         let _turn = self.turn.lock().await;
         loop {
             let freed = self.freed.notified();
-            let number = self.numbers().begin(is_again)?;
+            let number = lock(&self.numbers).begin(is_again)?;
             if let Some(number) = number {
                 return Ok(UnderWay { session: self, number });
             }
@@ -185,10 +186,10 @@ impl ClientSession {
     /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits`, a barrier participant then
     /// waits until the others have left. Returns whether the entry still existed.
     pub(super) async fn leave(&self, mut place: Place, waits: bool) -> Result<bool, ClientError> {
-        place.leave(&self.numbers());
+        place.leave(&lock(&self.numbers));
         let removal = loop {
             let freed = self.freed.notified();
-            let removal = place.removal(&self.numbers());
+            let removal = place.removal(&lock(&self.numbers));
             match removal {
                 Some(removal) => break removal,
                 None => freed.await,
@@ -243,11 +244,7 @@ impl ClientSession {
 
     /// Returns until when the session certainly lasts, and when it has to be renewed.
     pub(super) fn time(&self) -> LeaseTime {
-        self.numbers().time()
-    }
-
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.numbers).time()
     }
 }
 
@@ -259,7 +256,7 @@ struct UnderWay<'a> {
 
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
-        self.session.numbers().end(self.number);
+        lock(&self.session.numbers).end(self.number);
         self.session.freed.notify_waiters();
     }
 }

@@ -18,11 +18,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::time::timeout;
 
 use crate::base::id::PeerName;
+use crate::base::primitives::lock;
 use crate::quic::signal::Signal;
 
 /// A boxed future, as returned by trait objects.
@@ -107,7 +108,7 @@ impl Names {
 
     /// Begins a lookup, or joins the one in progress. Also returns the addresses of the last answer.
     fn look_up(self: &Arc<Self>, name: &PeerName) -> (Signal<Option<Answer>>, Vec<SocketAddr>) {
-        let mut looked_up = self.looked_up();
+        let mut looked_up = lock(&self.looked_up);
         let known = looked_up.entry(name.clone()).or_default();
         // A lookup whose resolver has panicked has ended without being noted.
         if let Some(lookup) = known.lookup.clone().filter(|lookup| lookup.get().is_none()) {
@@ -130,7 +131,7 @@ impl Names {
     }
 
     fn note(&self, name: PeerName, answer: &Answer) {
-        let mut looked_up = self.looked_up();
+        let mut looked_up = lock(&self.looked_up);
         let known = looked_up.entry(name).or_default();
         known.lookup = None;
         if let Ok(addresses) = answer
@@ -138,10 +139,6 @@ impl Names {
         {
             known.addresses.clone_from(addresses);
         }
-    }
-
-    fn looked_up(&self) -> MutexGuard<'_, BTreeMap<PeerName, Name>> {
-        self.looked_up.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,11 +9,12 @@
 
 use core::net::{IpAddr, Ipv6Addr};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use metrics::Gauge;
 use tokio::sync::oneshot;
 
+use crate::base::primitives::{lock, saturating_u32};
 use crate::node::Caller;
 
 /// Maximum amount that a smaller reservation keeps until all of it is released, because each release takes time.
@@ -74,12 +75,8 @@ impl Quota {
         Reservation { quota: Arc::clone(self), holder, amount: 0 }
     }
 
-    fn usage(&self) -> MutexGuard<'_, QuotaUsage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn show(&self, all: usize) {
-        self.shown.set(u32::try_from(all).unwrap_or(u32::MAX));
+        self.shown.set(saturating_u32(all));
     }
 }
 
@@ -139,7 +136,7 @@ impl Drop for PendingReservation<'_> {
         if self.is_over {
             return;
         }
-        let mut usage = self.quota.usage();
+        let mut usage = lock(&self.quota.usage);
         if usage.waiting.remove(&self.number).is_none() {
             // The reservation was granted while the waiting task was being cancelled.
             usage.give_back(self.holder, self.amount);
@@ -152,7 +149,7 @@ impl Drop for PendingReservation<'_> {
 impl Reservation {
     /// Reserves `amount` more; returns `false` if this holder cannot get it now.
     pub(in crate::quic) fn try_grow(&mut self, amount: usize) -> bool {
-        let mut usage = self.quota.usage();
+        let mut usage = lock(&self.quota.usage);
         if !usage.has_room(self.quota.size, self.holder, amount) {
             return false;
         }
@@ -171,7 +168,7 @@ impl Reservation {
         let mut waiting = {
             let (wake, woken) = oneshot::channel();
             let (holder, amount) = (self.holder, more);
-            let mut usage = self.quota.usage();
+            let mut usage = lock(&self.quota.usage);
             usage.last_waiter += 1;
             let number = usage.last_waiter;
             usage.waiting.insert(number, Waiter { holder, amount, wake });
@@ -223,7 +220,7 @@ impl Drop for Reservation {
         if self.amount == 0 {
             return;
         }
-        let mut usage = self.quota.usage();
+        let mut usage = lock(&self.quota.usage);
         usage.give_back(self.holder, self.amount);
         usage.serve(self.quota.size);
         self.quota.show(usage.all);
@@ -260,8 +257,8 @@ mod tests {
         assert_eq!(take_all(&quota, 2).len(), 4);
         drop(first);
         assert_eq!(take_all(&quota, 2).len(), 8);
-        assert_eq!(quota.usage().all, 0);
-        assert!(quota.usage().by.is_empty(), "a holder without a share is forgotten");
+        assert_eq!(lock(&quota.usage).all, 0);
+        assert!(lock(&quota.usage).by.is_empty(), "a holder without a share is forgotten");
     }
 
     #[test]
@@ -287,9 +284,9 @@ mod tests {
         assert!(reservation.try_grow(30));
         let part = reservation.split(20);
         drop(reservation);
-        assert_eq!(quota.usage().all, 20);
+        assert_eq!(lock(&quota.usage).all, 20);
         drop(part);
-        assert_eq!(quota.usage().all, 0);
+        assert_eq!(lock(&quota.usage).all, 0);
     }
 
     #[test]
@@ -299,7 +296,7 @@ mod tests {
         for (amount, reserved) in [(5000, 5000), (5000 - KEPT_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
         {
             assert!(reservation.fit(amount));
-            assert_eq!(quota.usage().all, reserved);
+            assert_eq!(lock(&quota.usage).all, reserved);
         }
     }
 
@@ -347,14 +344,14 @@ mod tests {
         drop(held.split(2));
         assert!(!is_done(&mut waits_for_much).await, "three are held, and five do not fit beside them");
         assert!(is_done(&mut waits_for_little).await);
-        assert_eq!(quota.usage().all, 5);
+        assert_eq!(lock(&quota.usage).all, 5);
         drop(held);
         assert!(!is_done(&mut waits_for_much).await);
         drop(waits_for_little);
         drop(little);
         assert!(is_done(&mut waits_for_much).await);
-        assert_eq!(quota.usage().all, 5);
-        assert!(quota.usage().waiting.is_empty());
+        assert_eq!(lock(&quota.usage).all, 5);
+        assert!(lock(&quota.usage).waiting.is_empty());
     }
 
     #[tokio::test]
@@ -366,13 +363,13 @@ mod tests {
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(waits);
-        assert_eq!(quota.usage().waiting.len(), 0);
+        assert_eq!(lock(&quota.usage).waiting.len(), 0);
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(held);
-        assert_eq!(quota.usage().all, 2, "it is given before it is noticed");
+        assert_eq!(lock(&quota.usage).all, 2, "it is given before it is noticed");
         drop(waits);
-        assert_eq!(quota.usage().all, 0, "and given back when the waiter is gone");
+        assert_eq!(lock(&quota.usage).all, 0, "and given back when the waiter is gone");
         assert_eq!(first.amount, 0);
     }
 }

@@ -6,13 +6,14 @@
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::endpoint::Renewable;
 use crate::application::access::Principal;
+use crate::base::primitives::lock;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 
 /// Replaces the credentials of a running node or client, without a restart.
@@ -28,10 +29,6 @@ pub struct CertificateReloader {
 
 /// An endpoint that several reloaders may have: that of a client, and that of the node to which it belongs.
 type SharedEndpoint = Arc<Mutex<Renewable>>;
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The reason why a [`CertificateReloader`] rejected new credentials. The previous ones stay in use.
 #[derive(Debug, thiserror::Error)]

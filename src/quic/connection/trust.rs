@@ -4,7 +4,7 @@
 //! ignores the dates of a trusted CA.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::Connection;
 use rustls::RootCertStore;
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::{CloseReason, chain_of};
 use crate::application::access::{Policy, Sender};
+use crate::base::primitives::lock;
 use crate::node::Caller;
 use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;
@@ -49,12 +50,8 @@ impl Trust {
         Arc::new(Trust { crypto, wall, current: Mutex::new(current), changed: Notify::new() })
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
-        let mut current = self.current();
+        let mut current = lock(&self.current);
         if *current.authorities != *authorities {
             (current.authorities, current.revision) = (authorities.into(), current.revision + 1);
             self.changed.notify_waiters();
@@ -62,7 +59,7 @@ impl Trust {
     }
 
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
-        self.current().policy = policy.clone();
+        lock(&self.current).policy = policy.clone();
         self.changed.notify_waiters();
     }
 
@@ -70,7 +67,7 @@ impl Trust {
     pub(in crate::quic) fn admit(self: &Arc<Trust>, connection: &Connection) -> Result<Trusted, CloseReason> {
         let chain = chain_of(connection)?;
         let (_, sender) = holder_of(&chain[0])?;
-        let authorities = Arc::clone(&self.current().authorities);
+        let authorities = Arc::clone(&lock(&self.current).authorities);
         let until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(u64::MAX);
         // After a change, the handshake may have used the earlier authorities.
         let mut trusted = Trusted { trust: Arc::clone(self), chain, sender, revision: 0, until };
@@ -110,7 +107,7 @@ impl Trusted {
 
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
     fn check(&mut self) -> Result<Duration, String> {
-        let current = self.trust.current();
+        let current = lock(&self.trust.current);
         // The node decides about the name of a node, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
         current.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;

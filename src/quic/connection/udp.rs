@@ -8,12 +8,14 @@ use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use crate::base::primitives::lock;
 
 #[derive(Debug)]
 pub(super) struct Udp {
@@ -29,13 +31,9 @@ impl Udp {
         Ok(Udp { socket: register(socket, Interest::READABLE)?, state, congested: Mutex::default() })
     }
 
-    fn congested(&self) -> MutexGuard<'_, Option<Arc<AsyncFd<UdpSocket>>>> {
-        self.congested.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the senders wait until the send buffer has room.
     fn pause_senders(&self) -> io::Result<()> {
-        let mut congested = self.congested();
+        let mut congested = lock(&self.congested);
         if congested.is_none() {
             *congested = Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
         }
@@ -112,13 +110,13 @@ impl UdpPoller for Poller {
         let waiting = match room {
             Some(waiting) => waiting,
             None => {
-                let Some(duplicate) = udp.congested().clone() else { return Poll::Ready(Ok(())) };
+                let Some(duplicate) = lock(&udp.congested).clone() else { return Poll::Ready(Ok(())) };
                 room.insert(Box::pin(async move { duplicate.writable().await.map(drop) }))
             }
         };
         let result = ready!(waiting.as_mut().poll(context));
         // Other connections that wait hold the duplicate themselves.
-        (*room, *udp.congested()) = (None, None);
+        (*room, *lock(&udp.congested)) = (None, None);
         Poll::Ready(result)
     }
 }
@@ -168,6 +166,6 @@ mod tests {
         for poller in &mut pollers {
             poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         }
-        assert!(udp.congested().is_none());
+        assert!(lock(&udp.congested).is_none());
     }
 }

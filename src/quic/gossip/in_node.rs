@@ -3,7 +3,7 @@
 //! One task passes the input from other members to the node's inbox. While the node is busy, a few thousand inputs
 //! wait. Beyond that, datagrams are dropped, as they would be on any network.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use quinn::AsyncUdpSocket;
 use tokio::sync::mpsc;
@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use super::{Gossip, Incoming, PendingAnswers};
 use crate::application::access::Policy;
 use crate::base::id::{ClusterName, NodeId};
+use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::node::Input;
 use crate::quic::connection::closing;
@@ -89,8 +90,4 @@ async fn feed(
         let input = lock(&pending_answers).input(incoming);
         node.input(Input::Gossip(input)).await;
     }
-}
-
-fn lock(pending_answers: &Mutex<PendingAnswers>) -> std::sync::MutexGuard<'_, PendingAnswers> {
-    pending_answers.lock().unwrap_or_else(PoisonError::into_inner)
 }

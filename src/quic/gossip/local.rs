@@ -5,7 +5,9 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use crate::base::primitives::lock;
 
 /// Listening address of a member, and the address of one of its peers.
 pub(super) struct LocalAddress {
@@ -48,7 +50,7 @@ impl LocalAddress {
         let ip = address.ip().to_canonical();
         let is_this_member = ip.is_loopback() && address.port() == listens.port();
         let fits = listens.is_ipv6() || ip.is_ipv4();
-        let mut peer = self.peer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peer = lock(&self.peer);
         if fits && !is_this_member && (!ip.is_loopback() || peer.is_none_or(|peer| peer.ip().is_loopback())) {
             *peer = Some(SocketAddr::new(ip, address.port()));
         }
@@ -60,7 +62,7 @@ impl LocalAddress {
         if !listens.ip().is_unspecified() {
             return Some(listens);
         }
-        let peer = *self.peer.lock().unwrap_or_else(PoisonError::into_inner);
+        let peer = *lock(&self.peer);
         let ip = source_towards(peer?).ok()?;
         Some(SocketAddr::new(ip, listens.port()))
     }

@@ -8,10 +8,12 @@ use core::task::{Context, Poll};
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+
+use crate::base::primitives::lock;
 
 /// Owner of a socket. The socket is closed when this is dropped.
 pub(super) struct Port(Arc<Proxy>);
@@ -28,7 +30,7 @@ impl Port {
 
 impl Drop for Port {
     fn drop(&mut self) {
-        let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let open = lock(&self.0.open).take();
         drop(open);
     }
 }
@@ -51,7 +53,7 @@ struct Open {
 impl Proxy {
     /// Calls `action` unless the port is closed.
     fn if_open<T>(&self, action: impl FnOnce(&mut Open) -> T) -> Option<T> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(action)
+        lock(&self.open).as_mut().map(action)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The memory budget of a node, and its division among the caches and queues.
 
+use crate::base::primitives::to_u64;
 use crate::node::{Config, Limits};
 use crate::partition::replicas;
 use crate::quic::ConnectionLimits;
@@ -40,7 +41,7 @@ impl MemoryBudget {
     }
 
     pub(crate) fn limits(self, limits: Limits) -> Limits {
-        let share = |divisor: usize| u64::try_from(self.0 / divisor).unwrap_or(u64::MAX);
+        let share = |divisor: usize| to_u64(self.0 / divisor);
         Limits {
             snapshot_bytes: share(16),
             retained_bytes: share(32),

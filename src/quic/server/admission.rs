@@ -13,13 +13,14 @@ use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError, Incoming};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::failures::Failures;
+use crate::base::primitives::lock;
 use crate::driver::audit;
 use crate::quic::connection::endpoint::IDLE_TIMEOUT;
 use crate::quic::connection::reason::Reason;
@@ -86,7 +87,7 @@ impl Admission {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
-        if self.failures().are_too_many(from.ip(), Instant::now()) {
+        if lock(&self.failures).are_too_many(from.ip(), Instant::now()) {
             self.record_rejection(
                 from,
                 Reason::TooManyFailures,
@@ -147,11 +148,7 @@ impl Admission {
     /// Records `count` failures for an address that the peer has proved to own.
     pub(in crate::quic) fn record_failures(&self, from: IpAddr, count: u32) {
         let now = Instant::now();
-        (0..count).for_each(|_| self.failures().add(from, now));
-    }
-
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        (0..count).for_each(|_| lock(&self.failures).add(from, now));
     }
 
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
@@ -170,7 +167,7 @@ impl Admission {
     /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.
     fn log_throttle(&self, from: IpAddr, reason: Reason) -> Option<u64> {
         let now = Instant::now();
-        let mut log_throttles = self.log_throttles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log_throttles = lock(&self.log_throttles);
         let mut from = from;
         if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&(from, reason)) {
             let oldest = log_throttles

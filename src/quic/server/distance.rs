@@ -3,10 +3,11 @@
 //! A window of 1 MiB carries only 40 Mbit/s over a round trip of 200 ms. Wider windows hold more memory, so they come from a
 //! quota, and a client keeps its share until its connection ends.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, VarInt};
 
+use crate::base::primitives::{lock, saturating_u32, to_usize};
 use crate::quic::connection::endpoint::{CALLER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::quic::connection::quota::Reservation;
 
@@ -30,11 +31,10 @@ impl Distance {
 
     /// Widens the windows if the round trip needs that, and the quota has room.
     pub(super) fn adapt(&self) {
-        let wanted =
-            u32::try_from(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND).unwrap_or(u32::MAX);
+        let wanted = saturating_u32(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND);
         let wanted = wanted.min(STREAM_WINDOW_BYTES);
-        let (bytes, reservation) = &mut *self.window.lock().unwrap_or_else(PoisonError::into_inner);
-        if wanted > *bytes && reservation.try_grow(usize::try_from(wanted - *bytes).unwrap_or(usize::MAX)) {
+        let (bytes, reservation) = &mut *lock(&self.window);
+        if wanted > *bytes && reservation.try_grow(to_usize(wanted - *bytes)) {
             *bytes = wanted;
             self.connection.set_send_window(wanted.into());
             self.connection.set_receive_window(VarInt::from_u32(wanted));

@@ -16,6 +16,7 @@ use std::path::Path;
 
 use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::application::state_machine::StateMachine;
+use crate::base::primitives::to_u64;
 use crate::storage::folder::{Bytes, Folder, SystemFolder, failed};
 use crate::storage::segments::{SegmentStorage, is_of_store};
 use crate::storage::{Owner, Storage, StorageError};
@@ -165,7 +166,7 @@ struct FileWriter<B> {
 impl<B: Bytes> Write for FileWriter<B> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(self.end, bytes)?;
-        self.end += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        self.end += to_u64(bytes.len());
         Ok(bytes.len())
     }
 

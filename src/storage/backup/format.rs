@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::error::{BackupError, Gap};
 use crate::base::codec;
 use crate::base::id::TopicId;
+use crate::base::primitives::to_u64;
 use crate::formation::FormationState;
 use crate::partition::log::{Change, What};
 use crate::raft::{Entry, HardState, Snapshot};
@@ -110,7 +111,7 @@ impl<W: Write> Writer<W> {
 
     pub(crate) fn change(&mut self, change: Change) -> io::Result<()> {
         let bytes = record_bytes(&change);
-        self.record_bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
+        self.record_bytes += to_u64(bytes);
         self.part_bytes += bytes + CHANGE_BYTES;
         self.part.push(change);
         if self.part_bytes >= PART_BYTES { self.end_part() } else { Ok(()) }
@@ -120,7 +121,7 @@ impl<W: Write> Writer<W> {
         self.end_part()?;
         let bytes = codec::encode(piece);
         self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
-        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        let length = to_u64(bytes.len());
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&self.checksum.to_le_bytes())?;
         self.out.write_all(&bytes)

@@ -9,6 +9,7 @@ use super::summary::Contents;
 use crate::application::state_machine::stored::Replica;
 use crate::application::state_machine::{DatabaseError, Stored};
 use crate::base::id::{Offset, PartitionId, PeerName, TopicId, WriteId};
+use crate::base::primitives::to_u64;
 use crate::base::time::WallSeconds;
 use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
@@ -218,7 +219,7 @@ impl RestoredLogs {
         include_first_batch(&mut logs);
         for change in &logs {
             self.check(change)?;
-            self.record_bytes += u64::try_from(record_bytes(change)).unwrap_or(u64::MAX);
+            self.record_bytes += to_u64(record_bytes(change));
         }
         self.parts += 1;
         Ok(WriteBatch { id: WriteId::new(self.parts), logs, ..WriteBatch::default() })

@@ -34,6 +34,7 @@ use super::folder::{Folder as _, SystemFolder, failed};
 use super::{Owner, Storage, StorageError};
 use crate::base::codec;
 use crate::base::id::LogIndex;
+use crate::base::primitives::to_u64;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
@@ -62,7 +63,7 @@ struct Named {
 
 impl Named {
     fn of(snapshot: &Snapshot) -> Named {
-        let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+        let length = to_u64(snapshot.state.len());
         let checksum = xxh3_64(&snapshot.state);
         Named { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
     }
@@ -490,7 +491,7 @@ fn seal_record<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
 
 fn checksum(key: &[u8], body: &[u8]) -> u64 {
     let mut hasher = Xxh3::new();
-    hasher.update(&u64::try_from(key.len()).unwrap_or(u64::MAX).to_le_bytes());
+    hasher.update(&to_u64(key.len()).to_le_bytes());
     hasher.update(key);
     hasher.update(body);
     hasher.digest()

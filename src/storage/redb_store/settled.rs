@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::{BackendError, StorageBackend};
 
+use crate::base::primitives::{to_u64, to_usize};
+
 /// Number of bytes that are written at a time.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
@@ -34,10 +36,10 @@ impl<B: StorageBackend> Settled<B> {
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut at = 0;
         while at < end {
-            let length = usize::try_from(end - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+            let length = to_usize(end - at).min(CHUNK_BYTES);
             self.backend.read(at, &mut chunk[..length])?;
             self.backend.write(at, &chunk[..length])?;
-            at += u64::try_from(length).unwrap_or(u64::MAX);
+            at += to_u64(length);
         }
         self.backend.sync_data()?;
         self.is_settled.store(true, Ordering::Release);

@@ -15,12 +15,13 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::content::{Content, position, read_file};
+use super::content::{Content, read_file};
 use super::current::Full;
 use super::gap::Gap;
 use super::replay::{Next, Replay};
 use super::spares::segment_name;
 use crate::base::codec;
+use crate::base::primitives::to_usize;
 use crate::storage::folder::{Bytes as FileBytes, Folder};
 
 pub(super) const NAME: &str = "checkpoint";
@@ -84,7 +85,7 @@ fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Optio
     for (read, written) in full.iter().skip(replay.full.len()).enumerate() {
         let number = written.number;
         // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
-        if read >= position(most) && replay.serial > 0 {
+        if read >= to_usize(most) && replay.serial > 0 {
             break;
         }
         if written.is_gap() {

@@ -12,6 +12,7 @@ use super::record::{
 };
 use super::spares::segment_name;
 use crate::base::codec;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::log::{Entry, What};
 use crate::partition::records;
 use crate::storage::StorageError;
@@ -112,7 +113,7 @@ impl Content {
     }
 
     pub(super) fn length(&self) -> u64 {
-        in_file(self.bytes.len())
+        to_u64(self.bytes.len())
     }
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
@@ -125,7 +126,7 @@ impl Content {
 
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
     pub(super) fn header(&self, offset: u64) -> Option<Header> {
-        Header::decode(self.bytes.get(position(offset)..)?)
+        Header::decode(self.bytes.get(to_usize(offset)..)?)
             .filter(|header| self.segment.begins(offset, *header))
     }
 
@@ -143,7 +144,7 @@ impl Content {
         };
         let damaged: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
         if logs::has_seal(decoded.record.logs()) {
-            let head = &self.bytes[position(offset) + RECORD_HEADER_BYTES..position(decoded.payloads_at)];
+            let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_at)];
             return logs::is_sealed(head, header.serial).then_some(Decoded { damaged, ..decoded });
         }
         let changes =
@@ -162,19 +163,19 @@ impl Content {
     }
 
     fn body(&self, offset: u64, header: Header) -> &[u8] {
-        &self.bytes[position(offset) + RECORD_HEADER_BYTES..][..header.length]
+        &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..][..header.length]
     }
 
     pub(super) fn decode(&self, offset: u64, header: Header) -> Result<Decoded, Fault> {
         let (record, used): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
             .map_err(|error| Fault::Body(error.to_string()))?;
-        let payload_bytes = in_file(header.length - used);
+        let payload_bytes = to_u64(header.length - used);
         if payload_bytes != logs::payload_bytes(record.logs()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(Fault::Body(reason));
         }
-        let (segment, payloads_at) = (self.segment.number, offset + in_file(RECORD_HEADER_BYTES + used));
+        let (segment, payloads_at) = (self.segment.number, offset + to_u64(RECORD_HEADER_BYTES + used));
         Ok(Decoded {
             header,
             record,
@@ -191,7 +192,7 @@ impl Content {
         let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
             return false;
         };
-        let (byte, mask) = (position(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
+        let (byte, mask) = (to_usize(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
         self.bytes[byte] ^= mask;
         let confirms = |found: Found<'_>| {
             let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
@@ -204,7 +205,7 @@ impl Content {
         let name = segment_name(self.segment.number);
         tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
         metrics::counter!("rivven_damage_found_total").increment(1);
-        self.corrections.push((in_file(byte), self.bytes[byte]));
+        self.corrections.push((to_u64(byte), self.bytes[byte]));
         true
     }
 
@@ -238,10 +239,10 @@ pub(super) fn first_record<F: Folder>(folder: &F, number: u64, owner: u64) -> Op
 /// them at its own place.
 pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> bool {
     let length = content.length();
-    let aligned = usize::try_from(ALIGNMENT).unwrap_or(1);
+    let aligned = to_usize(ALIGNMENT);
     let offsets = Offsets::of(&content.segment);
     let is_later = |at: u64| {
-        let bytes = &content.bytes[position(at)..];
+        let bytes = &content.bytes[to_usize(at)..];
         let Some(header) = Header::decode(bytes).filter(|header| header.serial > serial) else {
             return false;
         };
@@ -261,7 +262,7 @@ pub(super) fn read_file<F: Folder>(
     read: impl FnOnce(&F::File, u64, &mut [u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
     let file = folder.open(name)?;
-    let mut bytes = vec![0; position(file.length()?)];
+    let mut bytes = vec![0; to_usize(file.length()?)];
     read(&file, 0, &mut bytes)?;
     Ok(bytes)
 }
@@ -273,22 +274,13 @@ pub(super) fn read_readable(file: &impl FileBytes, mut offset: u64, mut buffer: 
         read => return read,
     }
     while !buffer.is_empty() {
-        let length = (BLOCK_BYTES - position(offset) % BLOCK_BYTES).min(buffer.len());
+        let length = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
         let (block, rest) = buffer.split_at_mut(length);
         match file.read(offset, block) {
             Err(error) if is_lost(&error) => block.fill(0),
             read => read?,
         }
-        (offset, buffer) = (offset + in_file(length), rest);
+        (offset, buffer) = (offset + to_u64(length), rest);
     }
     Ok(())
-}
-
-/// Converts an offset in a file to one in memory.
-pub(super) fn position(offset: u64) -> usize {
-    usize::try_from(offset).unwrap_or(usize::MAX)
-}
-
-fn in_file(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{HEADER_BYTES, Segment};
 use super::spares::{Creation, Spare, make_zeros, segment_name};
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::to_u64;
 use crate::storage::folder::{Bytes as _, Folder};
 
 /// The segment to which new records are written.
@@ -99,7 +100,7 @@ impl<F: Folder> Current<F> {
         let checksum = self.segment.seal(self.end, serial, self.checksum, buffer);
         write(&mut self.file, self.end, buffer)?;
         (self.serial, self.checksum) = (serial, checksum);
-        self.end += u64::try_from(buffer.len()).unwrap_or(u64::MAX);
+        self.end += to_u64(buffer.len());
         Ok(())
     }
 

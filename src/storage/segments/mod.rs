@@ -68,7 +68,7 @@ mod verification;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use self::checkpoint::Checkpoints;
 use self::current::{Current, Full, Mover};
@@ -86,6 +86,7 @@ use super::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
 use crate::base::id::PartitionId;
 use crate::base::knobs::Knob;
+use crate::base::primitives::{lock, to_u64};
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Logs, Read, Room, What};
 use crate::partition::replica::io::Batch;
@@ -318,7 +319,7 @@ impl<F: Folder> SegmentStorage<F> {
         }
         let last = batch.entries.last().map_or(0, |entry| entry.at.index.value());
         self.current.highest = self.current.highest.max(last);
-        let at = self.current.end + u64::try_from(before_payloads).unwrap_or(u64::MAX);
+        let at = self.current.end + to_u64(before_payloads);
         self.put_synced()?;
         self.is_confirmed = false;
         let segment = self.current.segment.number;
@@ -332,7 +333,7 @@ impl<F: Folder> SegmentStorage<F> {
         let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
         if is_compacted {
             let place = self.state.snapshot.as_ref().map(|mark| mark.at);
-            self.named.lock().unwrap_or_else(PoisonError::into_inner).current = place;
+            lock(&self.named).current = place;
             self.spares.note_needed(segment - self.compacted_in);
             self.compacted_in = segment;
         }

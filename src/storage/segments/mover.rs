@@ -11,6 +11,7 @@ use super::SegmentStorage;
 use super::current::Mover;
 use super::logs::Writing;
 use crate::base::id::Offset;
+use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
@@ -41,7 +42,7 @@ impl<F: Folder> SegmentStorage<F> {
             let Some(stretch) = stretch else { continue };
             let read = Read { partition, from: from.max(stretch.first), until: stretch.end, bytes };
             let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
-                let count = u32::try_from(lost.end.value() - lost.start.value()).unwrap_or(u32::MAX);
+                let count = saturating_u32(lost.end.value() - lost.start.value());
                 let (first, epoch, time) = (lost.start, stretch.epoch, WallSeconds::UNKNOWN);
                 tracing::error!("{}", super::recovery::lost(self.folder.place(), partition, lost));
                 self.mover.is_damaged |= self.heads_cache.has_damage(stretch.segment);

@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::SegmentStorage;
-use super::content::{position, read_readable};
+use super::content::read_readable;
 use super::current::Full;
 use super::heads::Heads;
 use super::index::Stretch;
@@ -14,6 +14,7 @@ use super::logs::PayloadLocation;
 use super::spares::segment_name;
 use crate::base::id::Offset;
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_usize;
 use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
@@ -106,7 +107,7 @@ impl<F: Folder> SegmentStorage<F> {
     fn read_payloads(&mut self, close: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
         let (Some(first), Some(last)) = (close.first(), close.last()) else { return Ok(Bytes::new()) };
         let PayloadLocation { segment, at, .. } = first.records;
-        let mut bytes = vec![0; last.records.range().end - position(at)];
+        let mut bytes = vec![0; last.records.range().end - to_usize(at)];
         if segment == self.current.segment.number {
             read_readable(&self.current.file, at, &mut bytes)?;
         } else {
@@ -118,13 +119,13 @@ impl<F: Folder> SegmentStorage<F> {
             self.reader = Some((segment, file));
         }
         for (wrong, right) in &self.heads(segment)?.corrections {
-            if let Some(byte) = wrong.checked_sub(at).and_then(|within| bytes.get_mut(position(within))) {
+            if let Some(byte) = wrong.checked_sub(at).and_then(|within| bytes.get_mut(to_usize(within))) {
                 *byte = *right;
             }
         }
         let mut length = 0;
         for payload in close.iter().map(|entry| entry.records.range()) {
-            bytes.copy_within(payload.start - position(at)..payload.end - position(at), length);
+            bytes.copy_within(payload.start - to_usize(at)..payload.end - to_usize(at), length);
             length += payload.len();
         }
         bytes.truncate(length);

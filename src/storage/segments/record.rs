@@ -16,6 +16,7 @@
 use crc32c::{crc32c, crc32c_append};
 
 use crate::base::codec;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::storage::Owner;
 
 /// First bytes of every segment.
@@ -101,7 +102,7 @@ impl Segment {
 
     /// Returns the checksum of a record's header at `offset`.
     fn header_checksum(&self, offset: u64, header: &Header) -> u32 {
-        let length = u64::try_from(header.length).unwrap_or(u64::MAX);
+        let length = to_u64(header.length);
         let location_checksum = self.location_checksum(offset, header.serial, header.before);
         crc32c_append(crc32c_append(location_checksum, &length.to_le_bytes()), &header.checksum.to_le_bytes())
     }
@@ -124,7 +125,7 @@ impl Segment {
         record[8..16].copy_from_slice(&serial.to_le_bytes());
         record[16..20].copy_from_slice(&before.to_le_bytes());
         record[20..24].copy_from_slice(&own.to_le_bytes());
-        let alignment = usize::try_from(ALIGNMENT).expect("a small number");
+        let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
         checksum
     }
@@ -202,7 +203,7 @@ impl Offsets<'_> {
 
 /// Returns the size of a record with a body of this length, in bytes.
 pub(super) fn record_bytes(body: usize) -> u64 {
-    let bytes = u64::try_from(body + RECORD_HEADER_BYTES).unwrap_or(u64::MAX);
+    let bytes = to_u64(body + RECORD_HEADER_BYTES);
     bytes.next_multiple_of(ALIGNMENT)
 }
 

@@ -9,7 +9,7 @@
 use core::ops::Range;
 use std::io;
 
-use super::content::{Content, has_record_behind, position};
+use super::content::{Content, has_record_behind};
 use super::current::{Current, Full};
 use super::format::Record;
 use super::gap::{self, Gap};
@@ -18,6 +18,7 @@ use super::replay::{Next, Replay, Replayed, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::to_usize;
 use crate::partition::log::Logs;
 use crate::raft::Entry;
 use crate::storage::StorageError;
@@ -102,7 +103,7 @@ pub(super) fn read<F: Folder>(
         Some((Content { segment, bytes, .. }, Replayed { full, latest })) => {
             let Full { length, written, end, highest, .. } = full;
             let mut file = folder.open(&segment_name(segment.number)).map_err(failed)?;
-            match settle(folder, &mut file, latest, &bytes[..position(end).min(bytes.len())]) {
+            match settle(folder, &mut file, latest, &bytes[..to_usize(end).min(bytes.len())]) {
                 // A reader on a read-only file system changes nothing and acknowledges nothing.
                 Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
                 settled => settled.map_err(failed)?,
@@ -208,7 +209,7 @@ impl<F: Folder> Reader<'_, F> {
                     if !is_unused || has_record_behind(&before, full.end, replay.serial) {
                         return Err(damaged(&place, full.number, full.end));
                     }
-                } else if is_last && read >= position(checkpoint::INTERVAL_MIN) && replay.is_worth_saving() {
+                } else if is_last && read >= to_usize(checkpoint::INTERVAL_MIN) && replay.is_worth_saving() {
                     checkpoint::save(self.folder, replay);
                 }
             }
@@ -290,7 +291,7 @@ fn damaged(place: &str, segment: u64, end: u64) -> StorageError {
 
 /// Writes the last segment from `latest` on again, and syncs it and all file names.
 fn settle<F: Folder>(folder: &F, file: &mut F::File, latest: u64, found: &[u8]) -> io::Result<()> {
-    file.write(latest, &found[position(latest)..])?;
+    file.write(latest, &found[to_usize(latest)..])?;
     file.sync()?;
     folder.sync()?;
     folder.sync_name()

@@ -16,6 +16,7 @@ use super::index::Index;
 use super::record::record_bytes;
 use super::spares::{Creation, RESERVE, is_full, segment_name};
 use super::{SegmentStorage, gap};
+use crate::base::primitives::to_u64;
 use crate::node::WriteBatch;
 use crate::partition::log::What;
 use crate::storage::folder::Folder;
@@ -175,7 +176,7 @@ impl<F: Folder> SegmentStorage<F> {
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.awaits_room = true;
-        let files = u64::try_from(RESERVE + 2 - self.spares.count().min(RESERVE)).unwrap_or(u64::MAX);
+        let files = to_u64(RESERVE + 2 - self.spares.count().min(RESERVE));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
     }

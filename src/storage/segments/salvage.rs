@@ -11,6 +11,7 @@ use super::replay::change_entries;
 use super::snapshots::{Named, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::to_usize;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{self, Logs, Read, What};
 use crate::partition::records;
@@ -174,7 +175,7 @@ impl<F: Folder> Salvage<F> {
         file.and_then(|file| read_readable(&file, at, &mut bytes))
             .map_err(|error| failed(&self.folder, &error))?;
         for ((_, wrong), right) in self.corrections.range((segment, at)..(segment, at + u64::from(length))) {
-            bytes[super::content::position(wrong - at)] = *right;
+            bytes[to_usize(wrong - at)] = *right;
         }
         if !records::is_sound(&bytes) {
             return Err(super::recovery::lost(self.folder.place(), partition, entry.first..entry.end()));

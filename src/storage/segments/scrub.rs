@@ -13,13 +13,13 @@ use core::ops::Range;
 use std::io;
 
 use super::SegmentStorage;
-use super::content::position;
 use super::current::Full;
 use super::heads::Heads;
 use super::heads_cache::scan;
 use super::logs::Writing;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::node::WriteBatch;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
@@ -65,7 +65,7 @@ impl<F: Folder> SegmentStorage<F> {
             let (last, scrub) = (self.current.segment.number, &mut self.scrub);
             let first = self.full.front().map_or(last, |full| full.number);
             scrub.pass = (first..=last).collect();
-            scrub.pass.rotate_left(position(self.salt % (last - first + 1)));
+            scrub.pass.rotate_left(to_usize(self.salt % (last - first + 1)));
             scrub.suspected.clear();
         }
         self.scrub.pass.pop_front()
@@ -119,7 +119,7 @@ impl<F: Folder> SegmentStorage<F> {
                 continue;
             }
             // This log may have been truncated within the batch.
-            let left = u32::try_from(stretch.end.value() - batch.first.value()).unwrap_or(u32::MAX);
+            let left = saturating_u32(stretch.end.value() - batch.first.value());
             writing.moved(partition, Batch { count: batch.count.min(left), ..batch.clone() });
             repaired += 1;
         }

@@ -8,12 +8,13 @@
 //! complete. The log records which snapshot is the current one.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::spares::{PIECE_BYTES, Spares, is_full};
+use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::raft::{Membership, Position, Snapshot};
 use crate::storage::folder::{Bytes as _, Folder, is_lost};
 use crate::storage::{SnapshotSaver, StorageError};
@@ -56,7 +57,7 @@ impl<F: Folder> SnapshotFiles<F> {
         };
         let read = || -> io::Result<Option<Bytes>> {
             let file = self.folder.open(&name)?;
-            let mut bytes = BytesMut::zeroed(usize::try_from(file.length()?).unwrap_or(usize::MAX));
+            let mut bytes = BytesMut::zeroed(to_usize(file.length()?));
             file.read(0, &mut bytes)?;
             let state = bytes.split_off(HEADER_BYTES.min(bytes.len())).freeze();
             Ok((bytes == header(&state)[..]).then_some(state))
@@ -75,16 +76,12 @@ impl<F: Folder> SnapshotFiles<F> {
     /// A file of that name does not count if an earlier process has written it. That process may have had another state
     /// machine, and may have ended before the batch was durable.
     pub(super) fn save_unless_saved(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        if self.named().saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
+        if lock(&self.named).saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
     }
 
     /// Checks whether an earlier process had no room for its last snapshot.
     pub(super) fn lacks_room(&self) -> io::Result<bool> {
         Ok(self.folder.list()?.iter().any(|name| name == NO_ROOM))
-    }
-
-    fn named(&self) -> MutexGuard<'_, NamedSnapshots> {
-        self.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
@@ -112,24 +109,24 @@ impl<F: Folder> SnapshotFiles<F> {
         self.forget_others()?;
         let mut file = self.folder.create(UNFINISHED)?;
         file.write(0, &header(&snapshot.state))?;
-        let mut offset = u64::try_from(HEADER_BYTES).unwrap_or_default();
+        let mut offset = to_u64(HEADER_BYTES);
         for (place, piece) in snapshot.state.chunks(PIECE_BYTES).enumerate() {
             if place > 0 {
                 file.sync()?;
             }
             file.write(offset, piece)?;
-            offset += u64::try_from(piece.len()).unwrap_or_default();
+            offset += to_u64(piece.len());
         }
         file.sync()?;
         self.folder.rename(UNFINISHED, &name(snapshot.at))?;
         self.folder.sync()?;
-        self.named().saved = Some(snapshot.at);
+        lock(&self.named).saved = Some(snapshot.at);
         Ok(())
     }
 
     /// Removes all snapshots except the current one.
     fn forget_others(&self) -> io::Result<()> {
-        let kept = self.named().current.map(name);
+        let kept = lock(&self.named).current.map(name);
         for other in self.folder.list()? {
             if other.starts_with("snapshot") && Some(&other) != kept.as_ref() {
                 self.folder.remove(&other)?;
@@ -155,7 +152,7 @@ fn name(at: Position) -> String {
 
 fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    header[..8].copy_from_slice(&u64::try_from(state.len()).unwrap_or(u64::MAX).to_le_bytes());
+    header[..8].copy_from_slice(&to_u64(state.len()).to_le_bytes());
     header[8..].copy_from_slice(&xxh3_64(state).to_le_bytes());
     header
 }

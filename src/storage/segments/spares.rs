@@ -5,8 +5,9 @@
 //! use them, and a snapshot that runs out of space deletes them.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
+use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::storage::folder::{Bytes as _, Folder};
 
 /// Number of spare files that are reserved for data other than records of partitions.
@@ -83,7 +84,7 @@ impl Spares {
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn count(&self) -> usize {
@@ -92,7 +93,7 @@ impl Spares {
 
     /// Notes how many segments were begun between the last two snapshots.
     pub(super) fn note_needed(&self, segments: u64) {
-        self.lock().needed = usize::try_from(segments).unwrap_or(usize::MAX - RESERVE - 2);
+        self.lock().needed = to_usize(segments);
     }
 
     /// Takes a spare file of at least `length` bytes.
@@ -236,9 +237,9 @@ fn fill<F: Folder>(folder: &F, creation: Creation, length: u64) -> io::Result<F:
     let mut file = folder.create(creation.name())?;
     let (mut written, mut unsynced) = (0, 0);
     while written < length {
-        let bytes = usize::try_from(length - written).unwrap_or(usize::MAX).min(ZEROS.len());
+        let bytes = to_usize(length - written).min(ZEROS.len());
         file.write(written, &ZEROS[..bytes])?;
-        written += u64::try_from(bytes).unwrap_or(u64::MAX);
+        written += to_u64(bytes);
         unsynced += bytes;
         if written == length || unsynced >= creation.piece() {
             file.sync()?;

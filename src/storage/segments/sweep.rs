@@ -16,6 +16,7 @@ use super::heads::Heads;
 use super::index::Stretch;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::{saturating_u32, to_u64};
 use crate::base::time::WallSeconds;
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
@@ -65,8 +66,7 @@ impl<F: Folder> SegmentStorage<F> {
                         lost.get_or_insert((partition, batch.first..batch.end()));
                     }
                     let (batches, bytes) = survey.sizes.entry(partition).or_default();
-                    (*batches, *bytes) =
-                        (*batches + 1, *bytes + u64::try_from(batch.records.len()).unwrap_or(0));
+                    (*batches, *bytes) = (*batches + 1, *bytes + to_u64(batch.records.len()));
                     true
                 });
             }
@@ -135,7 +135,7 @@ impl Loaded {
             let entries = self.heads.find(partition, stretch, from);
             let lost = entries.is_empty().then(|| from..self.heads.end_of_gap(partition, stretch, from));
             let placeholder = |Range { start: first, end }: Range<Offset>| {
-                let count = u32::try_from(end.value() - first.value()).unwrap_or(u32::MAX);
+                let count = saturating_u32(end.value() - first.value());
                 let (epoch, time) = (stretch.epoch, WallSeconds::UNKNOWN);
                 Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }
             };

@@ -37,6 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::epoch::Epoch;
 use super::member::{Compact, Record, State};
 use crate::base::id::NodeId;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
 
 /// Number of buckets of the membership hash.
@@ -63,7 +64,7 @@ impl Place {
 
     /// Returns the index of the entry, counted from 0.
     pub(super) fn at(self) -> usize {
-        usize::try_from(self.0.get() - 1).expect("a place fits")
+        to_usize(self.0.get() - 1)
     }
 
     #[cfg(test)]
@@ -495,7 +496,7 @@ impl Table {
     }
 
     fn position(&self, place: Place) -> usize {
-        usize::try_from(self.positions[place.at()]).expect("a position fits")
+        to_usize(self.positions[place.at()])
     }
 
     fn note_position(&mut self, place: Place, position: usize) {
@@ -653,16 +654,16 @@ fn mix(value: u64) -> u64 {
 }
 
 fn home(id: NodeId, cells: usize) -> usize {
-    usize::try_from(mix(id.value()) >> (64 - cells.ilog2())).expect("a cell fits")
+    to_usize(mix(id.value()) >> (64 - cells.ilog2()))
 }
 
 fn bucket_of(id: NodeId) -> usize {
-    usize::try_from(mix(id.value()) >> (64 - BUCKETS_LOG2)).expect("a bucket fits")
+    to_usize(mix(id.value()) >> (64 - BUCKETS_LOG2))
 }
 
 fn draw(draws: &mut Stream, bound: usize) -> usize {
-    let bound = u64::try_from(bound).expect("a length fits");
-    usize::try_from(draws.below(bound)).expect("it is below a length")
+    let bound = to_u64(bound);
+    to_usize(draws.below(bound))
 }
 
 /// Appends a value. A full array grows by an eighth, because doubling could waste half of the table's memory.

@@ -3,6 +3,7 @@
 use core::ops::Range;
 
 use super::*;
+use crate::base::primitives::{to_u64, to_usize};
 
 /// Lets members talk over a network without latency, and returns what each told its application.
 ///
@@ -31,7 +32,7 @@ fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
                 Output::Ask { call, to, question } => match find(to) {
                     Some(other) if members[other].id() != from => {
                         asked.push((turn, call));
-                        let call = CallId(u64::try_from(asked.len()).unwrap());
+                        let call = CallId(to_u64(asked.len()));
                         members[other].handle(now, Input::Asked { call, from, question });
                     }
                     Some(_) if to.id == Some(from) => {
@@ -40,7 +41,7 @@ fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
                     Some(_) | None => members[turn].handle(now, Input::Unanswered { call }),
                 },
                 Output::Answer { call, answer } => {
-                    let (asker, call) = asked[usize::try_from(call.0).unwrap() - 1];
+                    let (asker, call) = asked[to_usize(call.0) - 1];
                     members[asker].handle(now, Input::Answered { call, from, answer });
                 }
             }

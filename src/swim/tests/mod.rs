@@ -13,6 +13,7 @@ use core::time::Duration;
 use super::message::{Body, Datagram, Header, Update, Writer, tag_of};
 use super::*;
 use crate::base::id::{ClusterName, PeerName};
+use crate::base::primitives::to_usize;
 
 const WALL: WallSeconds = WallSeconds(200_000_000);
 
@@ -556,6 +557,6 @@ fn work_does_not_grow_with_the_number_of_members() {
 fn a_member_takes_about_fifty_bytes() {
     for (members, most) in [(10, 70), (100, 52), (1000, 56), (10_000, 54)] {
         let bytes = member(members).table_bytes();
-        assert!(bytes <= most * usize::try_from(members).unwrap(), "{bytes} bytes for {members} members");
+        assert!(bytes <= most * to_usize(members), "{bytes} bytes for {members} members");
     }
 }

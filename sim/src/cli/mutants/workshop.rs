@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use indicatif::ProgressBar;
+use rivven_cluster::primitives::to_u64;
 use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::kind::FIRST_SHORT;
 
@@ -226,7 +227,7 @@ impl Workshop {
             .collect();
         if !tests.is_empty() {
             let mut cargo = self.cargo("test");
-            cargo.args(UNOPTIMIZED).args(["--no-run", "--lib"]);
+            cargo.args(UNOPTIMIZED).args(["-p", "rivven-cluster", "--no-run", "--lib"]);
             for program in tests.into_iter().filter(|program| !program.is_empty()) {
                 cargo.args(["--test", program]);
             }
@@ -236,7 +237,7 @@ impl Workshop {
         if hunted > 0 {
             let mut cargo = self.cargo("build");
             cargo.args(["--workspace", "--bin", "rivven-sim"]).args(self.is_release.then_some("--release"));
-            let runs = u64::try_from(hunted).unwrap_or(u64::MAX).saturating_mul(self.runs);
+            let runs = to_u64(hunted).saturating_mul(self.runs);
             if !self.is_release && runs <= UNOPTIMIZED_RUNS {
                 cargo.args(UNOPTIMIZED);
             }
@@ -320,7 +321,7 @@ impl Workshop {
         let began = Instant::now();
         let (program, test) = (mutant.program(), mutant.test.rsplit('/').next().unwrap_or_default());
         let mut cargo = self.cargo("test");
-        cargo.args(UNOPTIMIZED);
+        cargo.args(UNOPTIMIZED).args(["-p", "rivven-cluster"]);
         select(&mut cargo, mutant);
         if program.is_empty() {
             cargo.arg("--lib")

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{Event, Input, Message, Output, Peer, SnapshotMessage};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body, Content};
 
 use super::{Rule, Verdict, broken};
@@ -39,10 +40,6 @@ struct Log {
     transfers: BTreeMap<u64, (LogIndex, Option<Duration>)>,
 }
 
-fn size(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
-}
-
 impl Compaction {
     /// Creates the checker for nodes that keep so many bytes of entries behind a snapshot.
     pub fn new(retained_bytes: u64) -> Compaction {
@@ -57,7 +54,7 @@ impl Compaction {
     /// Records a committed entry.
     pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) {
         if let Some(Content::Command(command)) = content {
-            self.lengths.insert(index, size(command.len()));
+            self.lengths.insert(index, to_u64(command.len()));
         }
     }
 
@@ -90,7 +87,7 @@ impl Compaction {
         let log = self.nodes.entry(node).or_default();
         match output {
             Output::SaveSnapshot(snapshot) => {
-                (log.saved, log.is_new) = ((snapshot.at.index, size(snapshot.state.len())), false);
+                (log.saved, log.is_new) = ((snapshot.at.index, to_u64(snapshot.state.len())), false);
             }
             Output::Send {
                 to: Peer::Node(to),

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use rivven_cluster::id::{LogIndex, NodeId, PartitionEpoch, PartitionId, TopicId};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::{Command, Delta, NodeState, Outcome, Partition};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{BIRTH, Content, Entry, Position, Snapshot};
 use rivven_cluster::session::{Applied, Ordered};
 
@@ -189,7 +190,7 @@ impl CompleteCopies {
         let Some(before) = self.partitions.get(&id).filter(|known| known.record.epoch == epoch) else {
             return Ok(());
         };
-        let states = usize::try_from(self.commands - before.since + 1).unwrap_or(usize::MAX);
+        let states = to_usize(self.commands - before.since + 1);
         if self.active.iter().rev().take(states).any(|active| before.keeps_enough(active, &after.replicas)) {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{Entry, Page, Range, SYSTEM_KEYS, Transacted};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
 use rivven_cluster::wire::codec;
@@ -241,7 +242,7 @@ impl Coordination {
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let ends: BTreeSet<LogIndex> = self.leases.ends();
         let passed_on = self.locks.passed_on(self.transactions.changes(), &ends);
-        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        let count = |count: usize| to_u64(count);
         [
             (Mark::LeaseRenewed, self.leases.renewals()),
             (Mark::LeaseEnded, count(ends.len())),

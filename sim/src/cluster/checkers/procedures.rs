@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Membership;
 
 use super::{Rule, Verdict, broken};
@@ -67,8 +68,7 @@ impl Procedures {
                 format!("node {node} votes next to one of its predecessors {formers:?}"),
             );
         }
-        let silence =
-            Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(30_000)).unwrap_or_default());
+        let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(30_000)));
         match self
             .stopped
             .extract_if(.., |node, _| !votes(node))

@@ -4,6 +4,7 @@
 
 use rivven_cluster::effort;
 use rivven_cluster::node::WriteBatch;
+use rivven_cluster::primitives::saturating_u32;
 
 use super::{Rule, Verdict, broken};
 
@@ -33,7 +34,7 @@ impl Resources {
         if effort <= EFFORT_MAX {
             return Ok(());
         }
-        let took = effort::UNIT * u32::try_from(effort).unwrap_or(u32::MAX);
+        let took = effort::UNIT * saturating_u32(effort);
         broken(
             Rule::Resources,
             format!("one step of node {node} is work for {took:?}, and stops its heartbeats"),

@@ -11,6 +11,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Event, Input, Message, Node, Output, Reply, SnapshotMessage};
 use rivven_cluster::partition::metadata::{Delta, FEATURE_LEVEL, Metadata};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{self, Body, Indexes};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
@@ -139,9 +140,7 @@ impl Steps {
             }
             _ => 0,
         };
-        if usize::try_from(applied).unwrap_or(usize::MAX) + examined
-            > allowed(Knob::AppliedPerStep.or(APPLIED_MAX))
-        {
+        if to_usize(applied) + examined > allowed(Knob::AppliedPerStep.or(APPLIED_MAX)) {
             return violation(format!("applies {applied} entries, and examines {examined} partitions"));
         }
         // Each input and each proposal has a budget of its own.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::BootId;
 use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Entry, HardState, Snapshot};
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
@@ -157,7 +158,7 @@ impl Outline {
     fn put(&mut self, entries: &[Entry]) {
         for entry in entries {
             let place = entry.at.index.value().saturating_sub(self.start.0 + 1);
-            self.sums.truncate(usize::try_from(place).unwrap_or(usize::MAX));
+            self.sums.truncate(to_usize(place));
             let before = self.sums.back().copied().unwrap_or(self.base);
             self.sums.push_back(before.wrapping_add(xxh3_64(&codec::encode(entry))));
         }

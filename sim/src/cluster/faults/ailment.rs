@@ -1,12 +1,14 @@
 //! Ailments: lasting faults of a deployment, which the cluster must work around or name.
 
+use rivven_cluster::primitives::to_usize;
+
 use super::operations::Plan;
 use crate::kit::faults::{Ailment, Fault};
 
 impl Plan<'_> {
     /// Adds an ailment after the other faults, for long enough that the nodes diagnose it.
     pub(super) fn ailment(&mut self, node: u64) {
-        let what = Ailment::ALL[usize::try_from(self.stream.below(6)).unwrap_or_default()];
+        let what = Ailment::ALL[to_usize(self.stream.below(6))];
         let shape = &mut *self.shape;
         (shape.upgrade_at, shape.rest) = (0, None);
         let lasts = 20 * shape.election_max

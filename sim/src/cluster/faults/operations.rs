@@ -4,6 +4,7 @@
 //! are removed, such as a wiped disk when only one node will remain, or a network partition while the founding node
 //! searches for its cluster.
 
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::scenario::WorldKind;
@@ -38,7 +39,7 @@ pub fn add_operation(
     // A loss of data concerns every feature, so these two get twice as many runs.
     let losses = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().chain(losses).filter(is_possible).collect();
-    let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
+    let place = variant * to_u64(kinds.len()) / VARIANTS;
     let Some(kind) = usize::try_from(place).ok().and_then(|place| kinds.get(place)) else { return };
     let mut plan = Plan::new(stream, shape, faults);
     match kind {

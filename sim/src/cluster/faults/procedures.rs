@@ -5,6 +5,7 @@
 //! needs. The run continues until all of them are done.
 
 use rivven_cluster::knobs::Knob;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use super::operations::Plan;
@@ -43,8 +44,8 @@ pub fn add_maintenance(
     faults: &mut Vec<Window>,
 ) {
     let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
-    let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
-    let kind = kinds[usize::try_from(place).unwrap_or_default()];
+    let place = variant * to_u64(kinds.len()) / VARIANTS;
+    let kind = kinds[to_usize(place)];
     Plan::new(stream, shape, faults).maintain(kind);
 }
 
@@ -60,8 +61,8 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
     // Full disks and a divergence need a period without other faults, which would leave too few of them.
     let mut kinds: Vec<FaultKind> = KINDS[..7].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
-        let place = plan.stream.below(u64::try_from(kinds.len()).unwrap_or_default());
-        kinds.remove(usize::try_from(place).unwrap_or_default());
+        let place = plan.stream.below(to_u64(kinds.len()));
+        kinds.remove(to_usize(place));
     }
     kinds.into_iter().for_each(|kind| plan.maintain(kind));
 }

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use rivven_cluster::node::{Config, Input};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::time::Instant;
 
 use self::protocol::{Call, Files, Limits, Refusal, Start, Turn};
@@ -82,7 +83,7 @@ impl Release {
         files: Files,
         segment_bytes: u64,
     ) -> Result<(ReleasedNode, Turn), Refusal> {
-        let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+        let wide = |number: usize| to_u64(number);
         let start = Start {
             id: config.id,
             address: config.address,

@@ -5,10 +5,11 @@ use core::num::NonZeroU16;
 use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::partition::replicas;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 
 use super::conditions::{RecordLimits, Rest, Traffic};
-use super::shape::{Shape, pick, size};
+use super::shape::{Shape, pick};
 
 /// The lowest and the highest value that a run gives to each knob.
 const KNOBS: [(Knob, u64, u64); 22] = [
@@ -138,11 +139,11 @@ impl Shape {
     pub(super) fn limit_records(&self, settings: replicas::Settings) -> replicas::Settings {
         let Some(limits) = self.record_limits else { return settings };
         replicas::Settings {
-            tail_bytes: size(limits.tail_bytes),
-            answer_bytes: size(limits.answer_bytes),
-            message_bytes: size(limits.answer_bytes).saturating_mul(2),
-            unwritten_bytes_max: size(limits.unwritten_bytes),
-            waiting_max: size(limits.waiting),
+            tail_bytes: to_usize(limits.tail_bytes),
+            answer_bytes: to_usize(limits.answer_bytes),
+            message_bytes: to_usize(limits.answer_bytes).saturating_mul(2),
+            unwritten_bytes_max: to_usize(limits.unwritten_bytes),
+            waiting_max: to_usize(limits.waiting),
             ..settings
         }
     }

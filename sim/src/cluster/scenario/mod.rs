@@ -10,6 +10,7 @@ pub mod shape;
 
 use std::collections::BTreeSet;
 
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Seed;
 use serde::{Deserialize, Serialize};
 
@@ -267,7 +268,7 @@ impl Scenario {
             } else {
                 usize::from(kind == FaultKind::ScaleDown)
             };
-            if u64::try_from(removed).unwrap_or(u64::MAX) >= shape.founders() {
+            if to_u64(removed) >= shape.founders() {
                 return senseless(format!("fault {} removes all founders", window.id));
             }
             if window.begins >= window.ends || !ids.insert(window.id) {

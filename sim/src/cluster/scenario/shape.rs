@@ -15,6 +15,7 @@ use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::partition::planner::steps;
 use rivven_cluster::partition::replicas;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::raft::{Flow, Timing};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::swim;
@@ -565,7 +566,7 @@ impl Shape {
         Limits {
             snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
             retained_bytes: retained_bytes.unwrap_or(Limits::default().retained_bytes),
-            proposals_max: size(self.proposals_max),
+            proposals_max: to_usize(self.proposals_max),
             snapshot_entries: self.snapshot_entries,
             retained_entries: self.retained_entries,
             snapshot_part_bytes: self.snapshot_part_bytes,
@@ -691,7 +692,7 @@ impl Shape {
 
     /// Returns the limits on what a leader has in flight.
     pub fn flow(&self) -> Flow {
-        let appends_in_flight_max = size(self.appends_in_flight_max);
+        let appends_in_flight_max = to_usize(self.appends_in_flight_max);
         Flow { append_bytes_max: self.append_bytes_max, appends_in_flight_max, ..Flow::default() }
     }
 
@@ -723,11 +724,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-pub(super) fn size(value: u64) -> usize {
-    usize::try_from(value).unwrap_or(usize::MAX)
-}
-
 pub(crate) fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
-    let length = u64::try_from(values.len()).unwrap_or(u64::MAX);
-    &values[usize::try_from(stream.below(length)).unwrap_or_default()]
+    let length = to_u64(values.len());
+    &values[to_usize(stream.below(length))]
 }

@@ -1,5 +1,7 @@
 //! [Shrinks](crate::kit::search::shrink) the scenario of a cluster.
 
+use rivven_cluster::primitives::to_u64;
+
 use crate::cluster::checkers::Violation;
 use crate::cluster::faults::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::Scenario;
@@ -72,7 +74,7 @@ impl Shrink for Scenario {
     fn is_within_budget(&self) -> bool {
         let leaves_voters = |window: &Window| {
             let removed = if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
-            u64::try_from(removed).unwrap_or(u64::MAX) < self.shape.founders()
+            to_u64(removed) < self.shape.founders()
         };
         if !self.faults.iter().all(leaves_voters) {
             return false;

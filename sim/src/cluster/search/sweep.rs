@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use rivven_cluster::primitives::lock;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::checkers::{Rule, Violation};
@@ -13,7 +14,6 @@ use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::workload::history::Counts;
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind, Window};
-use crate::kit::runtime::lock::lock;
 pub use crate::kit::search::{COVERING_SEEDS, each_seed};
 
 /// The configuration of a sweep.

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use redb::StorageBackend;
 use rivven_cluster::driver::{Owner, RedbStorage, StorageError};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 pub use super::busy_disk::{DiskFaults, Loss};
@@ -19,7 +20,6 @@ use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
 pub use crate::kit::faults::Cut;
-use crate::kit::runtime::lock::lock;
 
 /// A command to the device.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Contents for CachedFile {
 
     fn sectors(command: &Command) -> u64 {
         match command {
-            Command::Write(_, data) => u64::try_from(data.len().div_ceil(SECTOR_BYTES)).unwrap_or(u64::MAX),
+            Command::Write(_, data) => to_u64(data.len().div_ceil(SECTOR_BYTES)),
             Command::SetLength(_) | Command::Sync | Command::FailedSync(_) => 0,
         }
     }
@@ -177,14 +177,14 @@ impl Device {
         let room = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
         let Some(by) = disk.disk_faults.misdirects_by.filter(|_| room > 0) else { return offset };
         disk.disk_faults.misdirects_by = None;
-        let by = usize::try_from(by).unwrap_or_default();
+        let by = to_usize(by);
         (offset / PAGE_BYTES + by) % room * PAGE_BYTES
     }
 }
 
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
-        Ok(u64::try_from(self.reachable()?.now().seen().len()).unwrap_or(u64::MAX))
+        Ok(to_u64(self.reachable()?.now().seen().len()))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {

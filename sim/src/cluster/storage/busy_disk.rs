@@ -5,6 +5,7 @@
 //! process may have finished a part of one write. What a power loss leaves of unsynced writes is decided by the
 //! [`Contents`].
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::Cut;
@@ -126,8 +127,8 @@ impl<C: Contents> BusyDisk<C> {
 
 /// Draws a number below `bound`.
 pub fn below(random: &mut Stream, bound: usize) -> usize {
-    let bound = u64::try_from(bound).unwrap_or(u64::MAX);
-    usize::try_from(random.below(bound)).unwrap_or_default()
+    let bound = to_u64(bound);
+    to_usize(random.below(bound))
 }
 
 /// Current faults of a device.

@@ -126,6 +126,7 @@ pub const PAGE_BYTES: usize = 4096;
 
 #[cfg(test)]
 mod tests {
+    use rivven_cluster::primitives::to_usize;
     use rivven_cluster::rng::Seed;
 
     use super::*;
@@ -144,7 +145,7 @@ mod tests {
             } else {
                 let fill = u8::try_from(step % 251).unwrap();
                 let length = if choices.chance(1, 2) { 1 << choices.below(15) } else { choices.below(300) };
-                let bytes = vec![fill; usize::try_from(length).unwrap()];
+                let bytes = vec![fill; to_usize(length)];
                 let end = (place + bytes.len()).max(plain.len());
                 plain.resize(if bytes.is_empty() { plain.len().max(place) } else { end }, 0);
                 plain[place..place + bytes.len()].copy_from_slice(&bytes);

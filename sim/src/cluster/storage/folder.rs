@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use rivven_cluster::driver::{FileBytes, Folder};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::{Cut, DiskFaults, Loss};
 use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
-use crate::kit::runtime::lock::lock;
 
 /// Error number of the system for data that a disk cannot read.
 const EIO: i32 = 5;
@@ -261,7 +261,7 @@ impl SimFolder {
         }
         if let (What::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by) {
             let length = disk.now().length(*file);
-            let by = usize::try_from(by).unwrap_or_default() * SECTOR_BYTES;
+            let by = to_usize(by) * SECTOR_BYTES;
             *offset = (*offset + by).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
         }
@@ -388,7 +388,7 @@ impl Contents for Files {
 
     fn sectors(Change(what): &Change) -> u64 {
         match what {
-            What::Write(_, _, bytes) => u64::try_from(bytes.len().div_ceil(SECTOR_BYTES)).unwrap_or(u64::MAX),
+            What::Write(_, _, bytes) => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
             What::Name(_) | What::SyncNames | What::SyncOwnName | What::SyncFile(_) | What::FailSync(..) => 0,
         }
     }
@@ -466,12 +466,12 @@ impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
         let disk = self.folder.reachable()?;
         let length = disk.now().length(self.file);
-        Ok(u64::try_from(length).unwrap_or(u64::MAX))
+        Ok(to_u64(length))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let disk = self.folder.readable()?;
-        let from = usize::try_from(offset).unwrap_or(usize::MAX);
+        let from = to_usize(offset);
         let Some(file) = disk.now().files.get(&self.file) else {
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         };
@@ -482,7 +482,7 @@ impl FileBytes for SimFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let offset = to_usize(offset);
         self.folder.change(What::Write(self.file, offset, Bytes::copy_from_slice(bytes)))
     }
 

@@ -5,6 +5,7 @@
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_with_database};
 use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
 use rivven_cluster::node::{Durable, Holdings};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{StateMachine, Stored};
 use rivven_cluster::time::WallSeconds;
@@ -74,7 +75,7 @@ pub fn copy(
     let (cut, mut random) = power_loss();
     folder.cut(cut, &mut random);
     let written = folder.attach().open(NAME)?;
-    let mut file = vec![0; usize::try_from(written.length()?).unwrap_or(usize::MAX)];
+    let mut file = vec![0; to_usize(written.length()?)];
     written.read(0, &mut file)?;
     Ok(Copy { durable, file })
 }
@@ -104,8 +105,8 @@ fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
     let mut choices = Seed::new(wall.0.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPIES {
         let mut file = copy.file.clone();
-        let place = choices.below(u64::try_from(file.len()).unwrap_or(u64::MAX));
-        file[usize::try_from(place).unwrap_or_default()] ^= 1 << choices.below(8);
+        let place = choices.below(to_u64(file.len()));
+        file[to_usize(place)] ^= 1 << choices.below(8);
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
         let restored = Backup::open(&file[..], owner).and_then(|backup| match backup.check_database() {
             Ok(()) => backup.at(wall).restore_to(&SimFolder::default().attach(), open).map(drop),

@@ -16,7 +16,7 @@ pub(crate) const PREFIX: &str = "app/";
 pub const LIFETIME_MAX: u64 = 3;
 
 /// First byte of a transaction in the log.
-pub(super) const TRANSACTION: u8 = 0xc1;
+const TRANSACTION: u8 = 0xc1;
 
 /// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
 pub(super) const UNMODELLED: &str = "atomic key";
@@ -52,3 +52,19 @@ pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
 
 /// Name of the group.
 pub(crate) const GROUP: &str = "workers";
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::kv::Operation;
+
+    use super::*;
+
+    #[test]
+    fn transactions_differ_from_commands_with_tickets() {
+        let transaction = Transaction::new().then(Operation::hold("rivven/lock/1/a/1", "alone"));
+        assert_eq!(transaction_in(&transaction.encode()), Some(transaction.clone()));
+        assert_eq!(transaction_in(&Transaction::new().encode()), Some(Transaction::new()));
+        let ticket = Ticket { client: u64::from(TRANSACTION), operation: 1 };
+        assert_eq!(transaction_in(&ticket.wrap(&transaction.encode())), None);
+    }
+}

@@ -14,6 +14,7 @@ use rivven_cluster::client::{
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::node::Caller;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
@@ -27,7 +28,6 @@ use crate::cluster::checkers::{Delivery, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::pick;
-use crate::kit::runtime::lock::lock;
 
 /// Time that a member has for the records of a partition that it must give up.
 const HAND_OVER: Duration = Duration::from_millis(800);

@@ -10,6 +10,7 @@ use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Members, Part};
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Recovery, TopicSpec};
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, StopObstacle, Welcome};
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
@@ -42,7 +43,7 @@ struct Operator {
 /// Carries out the procedures, one after the other.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no procedures")]
 pub(super) async fn follow(actor: Actor, procedures: Vec<Window>) {
-    let hosts = usize::try_from(actor.shape().nodes).unwrap_or_default();
+    let hosts = to_usize(actor.shape().nodes);
     let mut operator = Operator { client: actor.open(Caller::Operator), actor, hosts };
     for window in procedures {
         operator.actor.wait_until(window.begins).await;

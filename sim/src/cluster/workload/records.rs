@@ -15,6 +15,7 @@ use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Caller;
 use rivven_cluster::partition::records::{self, OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::primitives::{lock, to_usize};
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -25,7 +26,6 @@ use crate::cluster::checkers::{Rule, Told};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::RETRIES_WITHIN;
-use crate::kit::runtime::lock::lock;
 
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
@@ -110,7 +110,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
                 let mut value = format!("record {}/{sent} ", actor.number).into_bytes();
                 let padding = actor.below(actor.shape().record_bytes_max + 1);
                 bytes += padding;
-                value.resize(value.len() + usize::try_from(padding).unwrap_or_default(), b'-');
+                value.resize(value.len() + to_usize(padding), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let (record, partition) =
                     (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));

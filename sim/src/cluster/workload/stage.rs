@@ -13,6 +13,7 @@ use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::driver::backup::Report;
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::Caller;
+use rivven_cluster::primitives::{lock, to_u64};
 use rivven_cluster::quic::{BoxFuture, Client, JoinConfig, JoinError, Welcome};
 use rivven_cluster::rng::{Seed, Stream};
 use tokio::sync::Notify;
@@ -26,7 +27,6 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::identities::Holder;
 use crate::kit::faults::{Effects, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
-use crate::kit::runtime::lock::lock;
 
 /// Timeout of a program's requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -175,7 +175,7 @@ impl Stage {
     /// Creates the actor of a program.
     pub(crate) fn actor(&self, site: &Arc<dyn Site>, seed: Seed) -> Actor {
         let mut state = lock(&self.0.state);
-        let number = u64::try_from(state.streams.len()).unwrap_or_default();
+        let number = to_u64(state.streams.len());
         let choices = Arc::new(Mutex::new(seed.stream("program", number)));
         state.streams.push(Arc::clone(&choices));
         Actor { stage: self.clone(), site: Arc::clone(site), number, choices, client: None }

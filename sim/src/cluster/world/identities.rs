@@ -8,10 +8,9 @@ use rivven_cluster::access::Principal;
 use rivven_cluster::driver::Owner;
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::node::Caller;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Authority, Credentials, Identity};
 use rivven_cluster::rng::Seed;
-
-use crate::kit::runtime::lock::lock;
 
 pub(super) fn cluster() -> ClusterName {
     "simulated".parse().expect("a valid name")

@@ -23,6 +23,7 @@ use rivven_cluster::client::{
 };
 use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
 use rivven_cluster::kv::{self, KeyValue, Operation, Page, Query, Scan, Transacted, Transaction};
+use rivven_cluster::primitives::{saturating_u32, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{Context, StateMachine as _};
 use serde::de::DeserializeOwned;
@@ -145,8 +146,7 @@ impl World {
     fn disturb(&mut self) {
         let count = self.count();
         let number = u32::try_from(self.random.below(count.into())).unwrap_or_default();
-        let session =
-            self.members.keys().nth(usize::try_from(self.random.below(4)).unwrap_or_default()).copied();
+        let session = self.members.keys().nth(to_usize(self.random.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
         match (self.random.below(if self.has_failures { 200 } else { 180 }), session) {
             (0..8, None) => self.join(),
@@ -172,7 +172,7 @@ impl World {
     }
 
     fn count(&self) -> u32 {
-        u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
+        saturating_u32(self.partitions.len())
     }
 
     fn mark(&mut self, mark: Mark) {

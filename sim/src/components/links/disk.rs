@@ -9,11 +9,10 @@ use rivven_cluster::driver::{Completion, Disk};
 use rivven_cluster::id::ReadId;
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep_until};
-
-use crate::kit::runtime::lock::lock;
 
 const LATENCY: Duration = Duration::from_millis(2);
 

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rivven_cluster::client::{ProducerSettings, StartAt};
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::runtime::Builder;
@@ -80,7 +81,7 @@ impl Case {
     /// Returns the case of a seed.
     #[must_use]
     pub fn of(seed: u64) -> Case {
-        let mut rest = usize::try_from(seed % CORNERS).unwrap_or_default();
+        let mut rest = to_usize(seed % CORNERS);
         let mut digit = |base| {
             let digit = rest % base;
             rest /= base;
@@ -206,7 +207,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
-    let used = u64::try_from(case.time_of(missing).as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
+    let used = saturating_u64(case.time_of(missing).as_micros() * 100 / took.as_micros());
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
 }
 
@@ -223,7 +224,7 @@ async fn keep_writing(client: &Client, slowest: &mut Duration) {
 async fn produce(partitions: Arc<PartitionManager>, case: Case) {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let (producer, mut sends) = (Arc::new(Producer::new(partitions, TOPIC, settings)), JoinSet::new());
-    let value = Bytes::from(vec![7; usize::try_from(case.record_bytes).unwrap_or_default()]);
+    let value = Bytes::from(vec![7; to_usize(case.record_bytes)]);
     let callers = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partitions)).clamp(1, case.records());
     for (caller, partition) in
         (0..callers).flat_map(|caller| (0..case.partitions).map(move |number| (caller, number)))

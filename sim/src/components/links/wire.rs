@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rivven_cluster::primitives::{lock, to_u64};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::kit::quic::socket::AlwaysWritable;
-use crate::kit::runtime::lock::lock;
 
 /// Bytes of the IP and UDP headers of a datagram.
 const HEADER_BYTES: u64 = 28;
@@ -99,7 +99,7 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let (state, to) = (&mut *lock(&self.wire.0), transmit.destination);
-        let bytes = HEADER_BYTES + u64::try_from(transmit.contents.len()).unwrap_or_default();
+        let bytes = HEADER_BYTES + to_u64(transmit.contents.len());
         let due = if is_far(to) == is_far(self.address) {
             Some(Instant::now())
         } else {

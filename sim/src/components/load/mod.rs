@@ -11,6 +11,7 @@ use core::time::Duration;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::Command;
 use rivven_cluster::node::{Limits, Request};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Proposal;
 
@@ -42,7 +43,7 @@ impl Component for Load {
     }
 
     fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let (name, play) = PLAYS[usize::try_from(seed).unwrap_or_default() % PLAYS.len()];
+        let (name, play) = PLAYS[to_usize(seed) % PLAYS.len()];
         let mut random = Seed::new(seed).stream("load", 0);
         let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
         if narrates {

@@ -11,6 +11,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
     Caller, Config, Durable, Input, Limits, LinkState, Message, Node, Output, Peer, Reply, Request,
 };
+use rivven_cluster::primitives::{saturating_u32, to_u64};
 use rivven_cluster::raft::Body;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::Instant;
@@ -159,15 +160,14 @@ impl World {
             host.node.handle_timeout(now);
         }
         let outputs: Vec<Output> = core::iter::from_fn(|| host.node.poll()).collect();
-        took += effort::UNIT * u32::try_from(effort::take()).unwrap_or(u32::MAX);
+        took += effort::UNIT * saturating_u32(effort::take());
         assert!(took <= STEP_MAX, "one step of node {id} takes {took:?}");
         host.busy_until = now + took;
         outputs.into_iter().for_each(|output| self.carry_out(id, now + took, output));
     }
 
     fn carry_out(&mut self, id: NodeId, now: Instant, output: Output) {
-        let for_bytes =
-            |state: &Bytes| SYNC + Duration::from_nanos(u64::try_from(state.len()).unwrap_or_default());
+        let for_bytes = |state: &Bytes| SYNC + Duration::from_nanos(to_u64(state.len()));
         let (to, at, input) = match output {
             Output::Write(batch) => {
                 self.host(id).durable.apply(&batch);

@@ -5,6 +5,7 @@ use core::time::Duration;
 use rivven_cluster::id::{NodeEpoch, NodeId};
 use rivven_cluster::partition::metadata::{FenceReason, NodeState};
 use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::primitives::{to_u64, to_usize};
 
 use super::marks::Mark;
 use super::step::host_of;
@@ -54,8 +55,8 @@ impl World {
 
     /// Crashes a node for good in one run of three, if it is not needed.
     fn lose_a_node(&mut self) {
-        let hosts = u64::try_from(self.hosts.len()).expect("a few");
-        let host = usize::try_from(self.draws.below(hosts)).expect("a few");
+        let hosts = to_u64(self.hosts.len());
+        let host = to_usize(self.draws.below(hosts));
         if self.draws.chance(1, 3) {
             self.lose(host);
         }

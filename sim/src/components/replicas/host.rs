@@ -8,6 +8,7 @@ use rivven_cluster::id::{LeaderEpoch, NodeEpoch, NodeId, Offset};
 use rivven_cluster::partition::replica::epochs::Epochs;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replica::{Extent, Mark, Replica, Stats, Stored};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::time::WallSeconds;
 
 /// A record: the leader epoch in which it was written, and its value.
@@ -25,11 +26,11 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn end(&self) -> u64 {
-        self.start + u64::try_from(self.records.len()).expect("a short log")
+        self.start + to_u64(self.records.len())
     }
 
     pub(super) fn at(&self, offset: u64) -> Option<Record> {
-        let place = usize::try_from(offset.checked_sub(self.start)?).expect("a short log");
+        let place = to_usize(offset.checked_sub(self.start)?);
         self.records.get(place).copied()
     }
 
@@ -42,19 +43,19 @@ impl Log {
 
     pub(super) fn truncate(&mut self, end: u64) {
         let left = end.saturating_sub(self.start);
-        self.records.truncate(usize::try_from(left).expect("a short log"));
+        self.records.truncate(to_usize(left));
     }
 
     pub(super) fn trim(&mut self, start: u64) {
         let gone = start.saturating_sub(self.start);
-        self.records.drain(..usize::try_from(gone).expect("a short log"));
+        self.records.drain(..to_usize(gone));
         self.start = start;
     }
 
     /// Returns up to `most` records from `at` on, in batches of one epoch each.
     pub(super) fn read(&self, at: u64, most: usize) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
-        let from = usize::try_from(at - self.start).expect("a short log");
+        let from = to_usize(at - self.start);
         for (record, offset) in self.records.iter().skip(from).take(most).zip(at..) {
             let bytes = record.1.to_le_bytes();
             match batches.last_mut() {

@@ -19,6 +19,7 @@ pub mod small;
 mod step;
 mod world;
 
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
@@ -60,7 +61,7 @@ pub fn play(seed: u64, steps: u64, narrates: bool) -> Outcome {
 #[must_use]
 pub fn play_tape(tape: &[u8]) -> Outcome {
     // Each step takes at least two bytes.
-    let steps = u64::try_from(tape.len() / 3).unwrap_or(u64::MAX).min(TAPE_STEPS_MAX);
+    let steps = to_u64(tape.len() / 3).min(TAPE_STEPS_MAX);
     play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, steps, false)
 }
 

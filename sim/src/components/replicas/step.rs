@@ -7,6 +7,7 @@ use rivven_cluster::id::{NodeId, Offset, RequestId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, NodeState};
 use rivven_cluster::partition::replica::Produce;
 use rivven_cluster::partition::replica::io::{Acks, Answer};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::time::WallSeconds;
 
 use super::marks::Mark;
@@ -22,8 +23,8 @@ const DUPLICATES_MAX: usize = 12;
 impl World {
     /// Applies one random event.
     pub(super) fn step(&mut self) {
-        let hosts = u64::try_from(self.hosts.len()).expect("a few");
-        let host = usize::try_from(self.draws.below(hosts)).expect("a few");
+        let hosts = to_u64(self.hosts.len());
+        let host = to_usize(self.draws.below(hosts));
         match self.draws.below(100) {
             0..=10 => self.produce_somewhere(host),
             11..=34 => self.fetch(host),
@@ -59,7 +60,7 @@ impl World {
         let is_known = self.draws.chance(4, 5);
         let leader = self.record().leader.filter(|_| is_known);
         let host = leader.map_or(host, host_of);
-        if self.hosts[host].log.records.len() < usize::try_from(LOG_MAX).expect("a few") {
+        if self.hosts[host].log.records.len() < to_usize(LOG_MAX) {
             let acks = match self.draws.below(10) {
                 0 => Acks::None,
                 1 | 2 => Acks::Leader,
@@ -109,8 +110,8 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let on_way = u64::try_from(self.wire.len()).expect("a few");
-        let place = usize::try_from(self.draws.below(on_way)).expect("a few");
+        let on_way = to_u64(self.wire.len());
+        let place = to_usize(self.draws.below(on_way));
         let comes_again = self.draws.chance(1, 5);
         let packet = if comes_again { self.wire[place].clone() } else { self.wire.swap_remove(place) };
         let packet = packet.into_inner();
@@ -124,15 +125,15 @@ impl World {
             self.deliver(packet);
         }
         while self.wire.len() > WIRE_MAX {
-            let on_way = u64::try_from(self.wire.len()).expect("a few");
-            let place = usize::try_from(self.draws.below(on_way)).expect("a few");
+            let on_way = to_u64(self.wire.len());
+            let place = to_usize(self.draws.below(on_way));
             self.wire.swap_remove(place);
         }
     }
 
     fn pick_duplicate(&mut self) -> Option<Packet> {
         let bound = u64::try_from(self.duplicates.len()).ok().filter(|count| *count > 0)?;
-        let place = usize::try_from(self.draws.below(bound)).expect("a few");
+        let place = to_usize(self.draws.below(bound));
         Some(self.duplicates.swap_remove(place))
     }
 
@@ -142,8 +143,7 @@ impl World {
         match packet {
             Packet::Fetch { from, to, fetch } => {
                 let asker = self.hosts[from].node;
-                let most =
-                    if self.is_calm { 3 } else { usize::try_from(self.draws.below(4)).expect("a few") };
+                let most = if self.is_calm { 3 } else { to_usize(self.draws.below(4)) };
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
                 let fetched = replica.serve(now, asker, fetch);
@@ -283,8 +283,8 @@ impl World {
         let election = match others.len() {
             0 => Election::Preferred,
             count => {
-                let bound = u64::try_from(count).expect("a few");
-                Election::Designated(others[usize::try_from(self.draws.below(bound)).expect("a few")])
+                let bound = to_u64(count);
+                Election::Designated(others[to_usize(self.draws.below(bound))])
             }
         };
         let partition = self.partition;
@@ -307,8 +307,8 @@ impl World {
         }
         let mut target: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         for place in 0..usize::from(FACTOR) {
-            let rest = u64::try_from(target.len() - place).expect("a few");
-            target.swap(place, place + usize::try_from(self.draws.below(rest)).expect("a few"));
+            let rest = to_u64(target.len() - place);
+            target.swap(place, place + to_usize(self.draws.below(rest)));
         }
         target.truncate(FACTOR.into());
         let done = self.order(Command::StartReassignment { partition, epoch, target });
@@ -360,5 +360,5 @@ impl World {
 
 /// Returns the host of a node.
 pub(super) fn host_of(node: NodeId) -> usize {
-    usize::try_from(node.value() - 1).expect("a few")
+    to_usize(node.value() - 1)
 }

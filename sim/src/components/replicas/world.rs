@@ -15,6 +15,7 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::partition::replica::io::{Acks, Batch, Effect, Fetch, Fetched, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Settings, View};
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::Instant;
 
@@ -214,7 +215,7 @@ impl World {
     /// Carries out the effects of a node's replica.
     pub(super) fn settle(&mut self, host: usize) {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
-            self.mix(u64::try_from(host).expect("a few"));
+            self.mix(to_u64(host));
             self.tell(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
             let node = &mut *self.hosts[host];
             match effect {

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::{FileBytes, Folder};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::Stream;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::storage::busy_disk::DiskFaults;
 use crate::cluster::storage::folder::{SimFile, SimFolder};
 use crate::kit::faults::Cut;
-use crate::kit::runtime::lock::lock;
 use crate::kit::runtime::turns::Turns;
 
 /// What happens to a process, and when.

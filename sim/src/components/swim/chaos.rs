@@ -16,6 +16,7 @@
 
 use core::time::Duration;
 
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
@@ -115,7 +116,7 @@ fn start(members: u64, draws: &mut Stream, seed: u64) -> World {
     let setting = Setting {
         is_warm: draws.chance(1, 2),
         loss_ppm: if draws.chance(1, 2) { draws.below(300_000) } else { 0 },
-        ..Setting::new(usize::try_from(members).expect("a few"), seed)
+        ..Setting::new(to_usize(members), seed)
     };
     let mut world = World::new(setting);
     world.is_checked = true;
@@ -142,11 +143,11 @@ fn double(seed: u64, trace: &mut u64) -> Option<String> {
     let mut draws = Seed::new(seed).stream("clone", 0);
     let members = draws.between(2, 12);
     let loss_ppm = if draws.chance(1, 2) { draws.below(100_000) } else { 0 };
-    let setting = Setting::new(usize::try_from(members).expect("a few"), seed);
+    let setting = Setting::new(to_usize(members), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
     (world.is_checked, world.keeps) = (true, is_conflict);
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
-    let original = usize::try_from(draws.below(members)).expect("a slot");
+    let original = to_usize(draws.below(members));
     if draws.chance(1, 2) {
         world.tell(original, Input::Leave);
         world.run_for(Duration::from_secs(3));
@@ -182,7 +183,7 @@ fn is_conflict(event: &Event) -> bool {
 /// 30, 43 s among 60), so that it is only a mass suspicion, or longer than any suspicion.
 fn part(seed: u64, trace: &mut u64) -> Option<String> {
     let mut draws = Seed::new(seed).stream("moment", 0);
-    let members = usize::try_from(draws.between(30, 60)).expect("a few");
+    let members = to_usize(draws.between(30, 60));
     let is_long = seed.is_multiple_of(32);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
@@ -220,7 +221,7 @@ fn happen(world: &mut World, draws: &mut Stream) {
         }
         8 if is_up && member >= 3 => world.tell(member, Input::Leave),
         9 if is_up => {
-            let mut metadata = vec![0; usize::try_from(draws.below(100)).expect("a few")];
+            let mut metadata = vec![0; to_usize(draws.below(100))];
             draws.fill(&mut metadata);
             world.tell(member, Input::Describe(metadata));
         }

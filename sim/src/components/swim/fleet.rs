@@ -7,6 +7,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use rivven_cluster::id::PeerName;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, State};
 
@@ -20,8 +21,8 @@ const MERGE_MAX: Duration = Duration::from_secs(90);
 const FETCH_MAX: Duration = Duration::from_secs(6);
 
 fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
-    let wide = |n| u64::try_from(n).expect("a few");
-    usize::try_from(draws.between(wide(low), wide(high))).expect("a few")
+    let wide = |n| to_u64(n);
+    to_usize(draws.between(wide(low), wide(high)))
 }
 
 /// Starts two or three groups that cannot reach each other, with one DNS name as their seed. They must merge.

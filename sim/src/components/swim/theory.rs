@@ -16,6 +16,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::swim::{Caution, Event, Input, State, Swim};
 
 use super::world::{Setting, Told, World, id_of, is_death, slot_of};
@@ -55,17 +56,13 @@ impl Gate {
 
 const TICK: Duration = Duration::from_millis(50);
 
-fn count(n: usize) -> u64 {
-    u64::try_from(n).expect("a small number")
-}
-
 #[expect(clippy::as_conversions, clippy::cast_precision_loss, reason = "counts below 2^52")]
 fn float(n: u64) -> f64 {
     n as f64
 }
 
 fn mean(values: &[f64]) -> f64 {
-    values.iter().sum::<f64>() / float(count(values.len()))
+    values.iter().sum::<f64>() / float(to_u64(values.len()))
 }
 
 /// Returns the value below which the given share of the values lies.
@@ -73,7 +70,7 @@ fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let skipped =
-        (0..sorted.len()).filter(|at| float(count(*at)) < share * float(count(sorted.len()))).count();
+        (0..sorted.len()).filter(|at| float(to_u64(*at)) < share * float(to_u64(sorted.len()))).count();
     sorted.get(skipped.saturating_sub(1)).copied().unwrap_or_default()
 }
 
@@ -85,7 +82,7 @@ pub fn quiet_load(members: usize, seed: u64) -> Gate {
     let before = world.datagrams;
     let periods = 20_u32;
     world.run_for(Duration::from_secs(u64::from(periods)));
-    let sent = float(world.datagrams - before) / float(count(members) * u64::from(periods));
+    let sent = float(world.datagrams - before) / float(to_u64(members) * u64::from(periods));
     Gate::near("messages a member and period", 2.0, 0.025, sent)
 }
 
@@ -133,12 +130,12 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
             rounds.push(wait.floor() + 1.0);
         }
     }
-    let others = float(count(members - 1));
-    let theory: f64 = (0..members).map(|k| (1.0 - float(count(k)) / others).max(0.0).powf(others)).sum();
+    let others = float(to_u64(members - 1));
+    let theory: f64 = (0..members).map(|k| (1.0 - float(to_u64(k)) / others).max(0.0).powf(others)).sum();
     // The bounds of 5 % are meant for 1500 samples. With fewer samples they are three standard errors: the standard
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
-    let error = 3.0 / float(count(rounds.len())).sqrt();
+    let error = 3.0 / float(to_u64(rounds.len())).sqrt();
     let (of_rounds, of_waits) = match (members > 5000, rounds.len() >= 1500) {
         (true, _) => (0.15, 0.15),
         (false, true) => (0.05, 0.05),
@@ -168,13 +165,13 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
 /// Returns the maximum suspicion timeout of `Timing::LAN`.
 #[must_use]
 pub fn suspicion_longest(members: usize) -> Duration {
-    Duration::from_secs_f64(24.0 * float(count(members)).log10().max(1.0))
+    Duration::from_secs_f64(24.0 * float(to_u64(members)).log10().max(1.0))
 }
 
 /// Returns the time within which the guide promises that all survivors detect a mass failure.
 #[must_use]
 pub fn mass_failure_limit(members: usize) -> Duration {
-    suspicion_longest(members) + Duration::from_secs(15 + count(members) / 64)
+    suspicion_longest(members) + Duration::from_secs(15 + to_u64(members) / 64)
 }
 
 /// Measures the time until `survivors` members have declared all others dead, which crashed at once.
@@ -197,16 +194,16 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
     world.run_for(Duration::from_secs(3));
     let mut times = Vec::new();
     for number in 0..tries {
-        let member = usize::try_from(number * 13).expect("a slot") % members;
+        let member = to_usize(number * 13) % members;
         world.tell(member, Input::Describe(number.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
         let epoch = world.swim(member).expect("it runs").record().epoch;
-        let all = count(members) - count(members / 10_000);
+        let all = to_u64(members) - to_u64(members / 10_000);
         let knows = |world: &World| {
             let known = world.running().filter(|(_, swim)| {
                 swim.member(id_of(member)).is_some_and(|member| member.record.epoch == epoch)
             });
-            count(known.count()) >= all
+            to_u64(known.count()) >= all
         };
         if let Some(took) = world.run_until_done(TICK, Duration::from_secs(30), knows) {
             times.push(took.as_secs_f64());
@@ -219,7 +216,7 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
 
 /// Returns the rounds of a rumor with fanout 3, by the logistic law: `x(t) = 1 / (1 + (n+1) e^(-f t / 2))`.
 fn rumor_rounds(members: usize) -> f64 {
-    let n = float(count(members));
+    let n = float(to_u64(members));
     let reached = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
     let mut rounds = 1.0;
     while reached(rounds) < 0.9999 {
@@ -263,7 +260,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
             &format!("healthy members declared dead in the merge after {cut} s"),
             0.0,
             "",
-            Some(float(count(deaths))),
+            Some(float(to_u64(deaths))),
         ),
     ]
 }
@@ -289,7 +286,7 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
 pub fn false_deaths(members: usize, loss_percent: u64, hours: u64, seed: u64) -> Gate {
     let setting = Setting { loss_ppm: loss_percent * 10_000, ..Setting::new(members, seed) };
     let mut world = World::new(setting);
-    let seconds = hours * 3600 / count(members);
+    let seconds = hours * 3600 / to_u64(members);
     world.run_for(Duration::from_secs(seconds));
     let dead: u64 = world.running().map(|(_, swim)| swim.stats().declared_dead).sum();
     let most = if loss_percent <= 10 { 0.0 } else { 0.05 };
@@ -333,7 +330,7 @@ pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
         let is_wrong = |told: &&Told| matches!(told.event, Event::Dead(id) if slot_of(id) != 0);
-        deaths += count(world.told.iter().filter(is_wrong).count());
+        deaths += to_u64(world.told.iter().filter(is_wrong).count());
     }
     let name = format!("healthy members declared dead by one that was stopped for 30 s, {tries} runs");
     Gate::below(&name, 0.0, "", Some(float(deaths)))
@@ -358,7 +355,7 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
     let mut deaths = 0;
     for slow in [1, 4, 16, 32_usize] {
         for pause in [1_000, 4_000, 16_000, 32_000] {
-            let mut world = World::new(Setting { caution, ..Setting::new(100, seed + count(slow)) });
+            let mut world = World::new(Setting { caution, ..Setting::new(100, seed + to_u64(slow)) });
             world.keeps = is_death;
             let mut played = 0;
             while played < 120_000 {
@@ -371,7 +368,7 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
                 played += pause + 1;
             }
             let is_false = |told: &&Told| matches!(told.event, Event::Dead(id) if slot_of(id) >= slow);
-            deaths += count(world.told.iter().filter(is_false).count());
+            deaths += to_u64(world.told.iter().filter(is_false).count());
         }
     }
     deaths

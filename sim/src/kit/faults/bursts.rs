@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use super::WorldKind;
@@ -58,7 +59,7 @@ pub(crate) struct Plan {
 
 /// Returns the size of the largest minority of the founders that remain when `taken` of them are removed or demoted.
 pub(crate) fn minority(founders: u64, taken: usize) -> usize {
-    usize::try_from(founders).unwrap_or_default().saturating_sub(taken + 1) / 2
+    to_usize(founders).saturating_sub(taken + 1) / 2
 }
 
 impl Plan {
@@ -153,14 +154,14 @@ impl Plan {
         if window.fault.kind().takes_a_voter() {
             let taken = self.taken + if window.fault.kind() == FaultKind::Demotion { 2 } else { 1 };
             if self.founders < 3
-                || taken + 1 >= usize::try_from(self.founders).unwrap_or_default()
+                || taken + 1 >= to_usize(self.founders)
                 || self.damaged.len() > minority(self.founders, taken)
             {
                 return;
             }
             self.taken = taken;
         }
-        window.id = u64::try_from(self.windows.len()).unwrap_or(u64::MAX) + 1;
+        window.id = to_u64(self.windows.len()) + 1;
         self.windows.push(window);
     }
 
@@ -168,16 +169,16 @@ impl Plan {
     /// some nodes of the minority.
     #[cfg(feature = "quic")]
     fn leave_a_minority_broken(&mut self, stream: &mut Stream, quorum_until: u64) {
-        let most = u64::try_from(minority(self.founders, self.taken)).unwrap_or_default();
+        let most = to_u64(minority(self.founders, self.taken));
         let count = stream.below(most + 1);
         let mut broken = self.damaged.clone();
-        while u64::try_from(broken.len()).unwrap_or(u64::MAX) < count {
+        while to_u64(broken.len()) < count {
             let node = stream.between(1, self.nodes + 1);
             if !broken.insert(node) {
                 continue;
             }
             let is_lonely = stream.chance(1, 2);
-            let id = u64::try_from(self.windows.len()).unwrap_or(u64::MAX) + 1;
+            let id = to_u64(self.windows.len()) + 1;
             let (begins, ends) = (self.faults_until, quorum_until);
             let fault =
                 if is_lonely { Fault::Partition { island: vec![node] } } else { Fault::Isolation { node } };
@@ -275,8 +276,8 @@ fn stops_process(kind: FaultKind) -> bool {
 }
 
 fn index(stream: &mut Stream, length: usize) -> usize {
-    let length = u64::try_from(length).unwrap_or(u64::MAX);
-    usize::try_from(stream.below(length)).unwrap_or_default()
+    let length = to_u64(length);
+    to_usize(stream.below(length))
 }
 
 /// Draws `size` different nodes.
@@ -284,7 +285,7 @@ fn subset(stream: &mut Stream, nodes: u64, size: u64) -> Vec<u64> {
     let mut rest: Vec<u64> = (1..=nodes).collect();
     for left in (size..nodes).rev() {
         let place = stream.below(left + 1);
-        rest.remove(usize::try_from(place).unwrap_or_default());
+        rest.remove(to_usize(place));
     }
     rest
 }

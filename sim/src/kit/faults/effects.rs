@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rivven_cluster::primitives::to_u64;
 use serde::{Deserialize, Serialize};
 
 use super::FaultKind;
@@ -28,7 +29,7 @@ impl Effects {
 
     /// Returns the number of faults that had an effect.
     pub fn effective(&self) -> u64 {
-        u64::try_from(self.effective.len()).unwrap_or(u64::MAX)
+        to_u64(self.effective.len())
     }
 
     /// Checks that the fault with this ID had an effect.

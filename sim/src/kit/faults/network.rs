@@ -4,6 +4,7 @@
 //! from its own random stream for each path, and only while it is active. So the effect of one fault on a path never
 //! depends on the other active faults.
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Seed;
 use serde::Serialize;
 
@@ -55,16 +56,16 @@ pub enum Damage {
 impl Damage {
     /// Applies the damage to `bytes`.
     pub fn apply(self, bytes: &mut Vec<u8>) {
-        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        let length = to_u64(bytes.len());
         if length == 0 {
             return;
         }
         match self {
             Damage::Corrupted(salt) => {
-                let place = usize::try_from((salt >> 3) % length).unwrap_or_default();
+                let place = to_usize((salt >> 3) % length);
                 bytes[place] ^= 1 << (salt & 7);
             }
-            Damage::Truncated(salt) => bytes.truncate(usize::try_from(salt % length).unwrap_or_default()),
+            Damage::Truncated(salt) => bytes.truncate(to_usize(salt % length)),
         }
     }
 }
@@ -217,7 +218,7 @@ fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began:
         }
         Fault::MtuBlackHole { bytes, node } => {
             let touches = from == *node || to == *node;
-            touches && u64::try_from(length).unwrap_or(u64::MAX) > *bytes
+            touches && to_u64(length) > *bytes
         }
         _ => false,
     }

@@ -3,6 +3,7 @@
 //! It loses data as Linux does. If a process is killed, its records stay in the page cache, where the next process
 //! finds them. A loss of power destroys the records that no sync has covered.
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::kit::faults::Cut;
@@ -60,8 +61,8 @@ impl<R> Disk<R> {
             Cut::Killed => {}
             Cut::Lost => self.lose(at_risk),
             Cut::Torn => {
-                let kept = choices.below(u64::try_from(at_risk).unwrap_or(u64::MAX).saturating_add(1));
-                self.lose(at_risk - usize::try_from(kept).unwrap_or_default());
+                let kept = choices.below(to_u64(at_risk).saturating_add(1));
+                self.lose(at_risk - to_usize(kept));
             }
             Cut::Reordered => {
                 let mut place = 0;

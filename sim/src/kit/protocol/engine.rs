@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::rng::Seed;
 
 use super::drawing::{self, Message};
@@ -127,7 +128,7 @@ impl<P: Protocol> Run<'_, P> {
         self.queue.push(0, Event::Request { number: 1 });
         let ends = self.setting.ends * MILLISECOND;
         if let Some((at, seed)) = redraw {
-            let at = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
+            let at = saturating_u64(at.as_nanos());
             self.play_until(at.min(ends))?;
             self.redraw(seed);
         }

@@ -10,6 +10,7 @@ use std::panic::resume_unwind;
 use std::rc::Rc;
 
 use rivven_cluster::machine::Machine;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::Instant;
 
@@ -204,7 +205,7 @@ impl<P: Explorable> Small<P> {
     }
 
     fn nodes(&self) -> u64 {
-        u64::try_from(self.world.nodes.len()).unwrap_or(u64::MAX)
+        to_u64(self.world.nodes.len())
     }
 
     /// Returns the requests that a client may send next, without duplicates.
@@ -212,7 +213,7 @@ impl<P: Explorable> Small<P> {
         if self.left.requests == 0 {
             return Vec::new();
         }
-        let number = u64::try_from(self.world.requests.len()).unwrap_or(u64::MAX) + 1;
+        let number = to_u64(self.world.requests.len()) + 1;
         let draw = |draw: u64| {
             let mut choices = Seed::new(number).stream("request", draw);
             let (to, input) = self.protocol.request(RequestId(number), self.nodes(), &mut choices)?;
@@ -255,7 +256,7 @@ impl<P: Explorable> Small<P> {
     /// the first one was answered.
     fn client_time(&self) -> Instant {
         let answered = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
-        let events = u64::try_from(self.world.requests.len() + answered).unwrap_or(u64::MAX);
+        let events = to_u64(self.world.requests.len() + answered);
         Instant::from_nanos(self.world.now + events)
     }
 

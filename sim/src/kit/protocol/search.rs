@@ -5,10 +5,11 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use rivven_cluster::primitives::lock;
+
 use super::engine::run_with;
 use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run};
 use crate::kit::faults::Effects;
-use crate::kit::runtime::lock::lock;
 use crate::kit::search::inevitable::search;
 use crate::kit::search::shrink::{Shrunk, shrink_any};
 use crate::kit::search::{COVERING_SEEDS, each_seed, processors};

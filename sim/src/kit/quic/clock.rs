@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::time::UNIX_EPOCH;
 
 use quinn::TimeSource;
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::time::WALL_ORIGIN_UNIX;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
@@ -11,7 +12,7 @@ use rustls::time_provider::TimeProvider;
 /// Returns the simulated time since the start of the run, in nanoseconds. It is 0 outside of a simulation.
 pub(crate) fn sim_nanos() -> u64 {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-    u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX)
+    saturating_u64(elapsed.as_nanos())
 }
 
 /// Time on the wall clock when a run begins, in seconds after [`WALL_ORIGIN_UNIX`].

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rivven_cluster::primitives::lock;
 use tokio::runtime::Handle;
 use turmoil::net::UdpSocket;
 
@@ -20,7 +21,6 @@ use super::clock::sim_nanos;
 use super::plan::Plan;
 use super::socket::{AlwaysWritable, Datagrams, SimSocket};
 use crate::kit::faults::Host;
-use crate::kit::runtime::lock::lock;
 
 /// Maximum length of a packet on turmoil's network: the time of sending and the delay, 8 bytes each, then the datagram.
 const PACKET_BYTES_MAX: usize = 16 + 65_535;

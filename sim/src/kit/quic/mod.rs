@@ -74,6 +74,7 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::UNIX_EPOCH;
 
 use quinn::{Endpoint, TokioRuntime};
+use rivven_cluster::primitives::{lock, to_u64};
 use rivven_cluster::rng::Seed;
 
 pub use self::entropy::provider;
@@ -81,7 +82,6 @@ use self::link::LinkSocket;
 use self::plan::Plan;
 use self::socket::Datagrams;
 use crate::kit::faults::{self, Effects, Fault, FaultKind, Host, NODES_MAX_LARGE, NetworkFaults, WorldKind};
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::Trace;
 
 /// Latency of a datagram without faults, in microseconds.
@@ -119,7 +119,7 @@ impl Network {
     #[must_use]
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
         let (seed, hosts) = (Seed::new(seed), hosts.into_iter().map(Into::into).collect::<Arc<[String]>>());
-        let nodes = u64::try_from(hosts.len()).unwrap_or(u64::MAX);
+        let nodes = to_u64(hosts.len());
         assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts exceed the limit of {NODES_MAX_LARGE}");
         let network_faults =
             Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), nodes, LATENCY_MICROS)));
@@ -247,7 +247,7 @@ impl Network {
     }
 
     fn nodes(&self) -> u64 {
-        u64::try_from(self.hosts.len()).unwrap_or(u64::MAX)
+        to_u64(self.hosts.len())
     }
 
     fn next_number(&self) -> u64 {

@@ -2,10 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::primitives::lock;
+
 use crate::kit::faults::{Fault, NetworkFaults, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::event_queue::Queue;
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::{Record, Trace};
 
 /// Fault plan of a run: the active faults of the network, and the starts and ends that are still to come.

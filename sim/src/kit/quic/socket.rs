@@ -17,12 +17,12 @@ use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rivven_cluster::primitives::lock;
 use tokio::time::{Instant, Sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::sim_nanos;
 use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::{Record, Trace};
 
 /// First port that is tried for a socket that is bound to port 0.

@@ -8,13 +8,13 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
 use ring::{hkdf, hmac};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::{Seed, Stream};
 use rustls::RootCertStore;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use super::clock::SimWall;
 use super::entropy::provider;
-use crate::kit::runtime::lock::lock;
 
 /// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7).
 const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];

@@ -1,5 +1,6 @@
 //! The clock of a node, relative to the clock of the world: an offset, a drift, and jumps ahead. It never goes back.
 
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::time::Instant;
 
 /// Parts per million, the unit of drift.
@@ -31,7 +32,7 @@ impl Skew {
     pub fn local(&self, now: u64) -> Instant {
         let passed = i128::from(now.saturating_sub(self.since));
         let shown = i128::from(self.shown) + passed * (MILLION + i128::from(self.ppm)) / MILLION;
-        Instant::from_nanos(u64::try_from(shown).unwrap_or(u64::MAX))
+        Instant::from_nanos(saturating_u64(shown))
     }
 
     /// Returns the earliest world time at which the node's clock shows `instant`.
@@ -39,7 +40,7 @@ impl Skew {
         let ahead = i128::from(instant.as_nanos().saturating_sub(self.shown));
         let rate = MILLION + i128::from(self.ppm);
         let passed = (ahead * MILLION + rate - 1) / rate;
-        self.since.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
+        self.since.saturating_add(saturating_u64(passed))
     }
 
     /// Changes the drift from `now` on.

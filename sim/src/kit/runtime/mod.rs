@@ -4,7 +4,6 @@ pub(crate) mod arrivals;
 pub mod choice;
 pub(crate) mod clock;
 pub mod event_queue;
-pub mod lock;
 pub mod panics;
 pub mod turns;
 
@@ -16,3 +15,7 @@ pub const MILLISECOND: u64 = 1_000_000;
 
 /// One microsecond in nanoseconds.
 pub const MICROSECOND: u64 = 1000;
+
+// The path in earlier releases.
+#[doc(hidden)]
+pub use rivven_cluster::primitives as lock;

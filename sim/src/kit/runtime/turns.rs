@@ -7,9 +7,9 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Condvar, Mutex};
 
+use rivven_cluster::primitives::{lock, to_u64, to_usize, unpoisoned};
 use rivven_cluster::rng::Stream;
 
-use crate::kit::runtime::lock::lock;
 use crate::kit::runtime::panics::caught;
 
 std::thread_local! {
@@ -40,8 +40,8 @@ struct State {
 impl State {
     /// Gives the turn to a random thread. Returns whether it was given to another one than `own`.
     fn next(&mut self, own: u64) -> bool {
-        let place = self.choices.below(u64::try_from(self.threads.len()).unwrap_or(u64::MAX));
-        let next = self.threads.iter().nth(usize::try_from(place).unwrap_or_default());
+        let place = self.choices.below(to_u64(self.threads.len()));
+        let next = self.threads.iter().nth(to_usize(place));
         self.running = next.copied().unwrap_or_default();
         self.running != own
     }
@@ -120,7 +120,7 @@ impl Turns {
         self.0.changed.notify_all();
         let mut state = lock(&self.0.state);
         while state.running != OWN.get() {
-            state = self.0.changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner);
+            state = unpoisoned(self.0.changed.wait(state));
         }
     }
 }

@@ -10,6 +10,8 @@ use core::fmt::Debug;
 use core::hash::Hasher;
 use std::collections::BTreeSet;
 
+use rivven_cluster::primitives::to_u64;
+
 use crate::kit::runtime::panics::caught;
 
 /// A world with few possible events.
@@ -79,7 +81,7 @@ impl Hasher for Fingerprint {
     }
 
     fn write_usize(&mut self, number: usize) {
-        self.mix(u64::try_from(number).unwrap_or(u64::MAX));
+        self.mix(to_u64(number));
     }
 
     fn finish(&self) -> u64 {

@@ -28,6 +28,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, arg, value_parser};
+use rivven_cluster::primitives::{saturating_u64, to_u64, to_usize};
 
 use super::{each_seed, jobs_flag, value};
 use crate::kit::report::Picture;
@@ -149,7 +150,7 @@ impl Answer {
             "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for share in &self.shares {
-            let bar = "█".repeat(usize::try_from(share.failed * WIDTH / draws.max(1)).unwrap_or_default());
+            let bar = "█".repeat(to_usize(share.failed * WIDTH / draws.max(1)));
             let (seconds, percent) = (share.at.as_secs_f64(), self.percent(*share));
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
         }
@@ -172,7 +173,7 @@ impl Answer {
             self.percent(before),
             self.percent(after)
         );
-        let micros = |share: Share| u64::try_from(share.at.as_micros()).unwrap_or(u64::MAX);
+        let micros = |share: Share| saturating_u64(share.at.as_micros());
         let lines = picture.lines(micros(before), micros(after));
         for line in lines.iter().take(EVENTS_MAX) {
             let _ = writeln!(text, "  {line}");
@@ -211,16 +212,11 @@ fn play_all(
     breaks: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Vec<Share> {
     let failed: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
-    each_seed(
-        0..u64::try_from(times.len()).unwrap_or(u64::MAX) * question.draws,
-        (1, 1),
-        question.jobs,
-        |run| {
-            let place = usize::try_from(run / question.draws).unwrap_or(usize::MAX);
-            failed[place].fetch_add(breaks(times[place], run % question.draws).into(), Ordering::Relaxed);
-            true
-        },
-    );
+    each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run| {
+        let place = to_usize(run / question.draws);
+        failed[place].fetch_add(breaks(times[place], run % question.draws).into(), Ordering::Relaxed);
+        true
+    });
     let share = |(at, failed): (&Duration, AtomicU64)| Share { at: *at, failed: failed.into_inner() };
     times.iter().zip(failed).map(share).collect()
 }

@@ -5,6 +5,8 @@
 
 use core::time::Duration;
 
+use rivven_cluster::primitives::saturating_u64;
+
 use crate::kit::faults::Window;
 
 /// Shortest duration of a fault that is tried, in milliseconds.
@@ -77,7 +79,7 @@ impl<S: Shrink, V> Search<'_, S, V> {
     fn end_at_the_violation(&mut self) {
         self.best.runs += 1;
         let Some((_, simulated)) = (self.fails)(&self.best.scenario) else { return };
-        let now = u64::try_from(simulated.as_millis()).unwrap_or(u64::MAX);
+        let now = saturating_u64(simulated.as_millis());
         let mut shorter = self.best.scenario.clone();
         shorter.faults_mut().retain(|window| window.begins <= now);
         self.try_scenario(shorter);

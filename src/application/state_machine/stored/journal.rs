@@ -19,6 +19,7 @@ use crate::application::access::Principal;
 use crate::application::state_machine::Context;
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::{saturating_u64, to_u64};
 
 /// Version of the format of records.
 pub(super) const FORMAT: u8 = 1;
@@ -45,7 +46,7 @@ impl Revision {
             Kind::Timer => (u64::MAX - 1, &[][..]),
             Kind::Recovery => (u64::MAX - 2, &[][..]),
         };
-        let time = u64::try_from(call.time.as_nanos()).unwrap_or(u64::MAX);
+        let time = saturating_u64(call.time.as_nanos());
         let head = [self.chain, call.index.value(), time, number].map(u64::to_le_bytes);
         let chain = xxh3_64_with_seed(command, xxh3_64(head.as_flattened()));
         Revision { calls: self.calls + 1, chain, index: call.index }
@@ -211,5 +212,5 @@ pub(super) fn calls_after(
 }
 
 pub(super) fn length_of(bytes: &[u8]) -> u64 {
-    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
+    to_u64(bytes.len())
 }

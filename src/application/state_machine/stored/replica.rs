@@ -1,7 +1,7 @@
 //! The operations that a node runs on its database in jobs: upkeep, checkpoints, transfers and audits.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use super::engine::{Engine, attempt};
 use super::journal::{self, Phase, StateGap, length_of, unseal};
 use super::transfer::hash_rows;
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::lock;
 
 /// Number of upkeep rounds without a request after which a source releases what it has kept for a receiver.
 const IDLE_MAX: u32 = 120;
@@ -54,7 +55,7 @@ pub(crate) struct Replica(pub(super) Arc<Mutex<Engine>>);
 
 impl Replica {
     pub(super) fn lock(&self) -> MutexGuard<'_, Engine> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Engine) -> DatabaseResult<T>) -> Result<T, String> {

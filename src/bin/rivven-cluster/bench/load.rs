@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use hdrhistogram::Histogram;
 use rivven_cluster::id::Offset;
 use rivven_cluster::kv::Command;
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::primitives::{lock, unpoisoned};
 use rivven_cluster::quic::{
     Client, ConsumeFailure, Consumer, NewTopic, PartitionManager, PartitionSettings, Producer,
     ProducerSettings, StartAt, system_entropy,
@@ -87,7 +88,7 @@ impl Tally {
     /// Adds a request that was answered just now. Returns the current time.
     fn add(&self, began: Instant, operations: u64) -> Result<Instant, Failure> {
         let answered = Instant::now();
-        let mut completed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut completed = lock(&self.0);
         completed.latencies.record(u64::try_from((answered - began).as_micros())?)?;
         completed.operations += operations;
         Ok(answered)
@@ -96,7 +97,7 @@ impl Tally {
     /// Returns the sums, once all callers have ended.
     fn finish(self) -> Result<Completed, Failure> {
         let all = Arc::into_inner(self.0).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
-        Ok(all.into_inner().unwrap_or_else(PoisonError::into_inner))
+        Ok(unpoisoned(all.into_inner()))
     }
 }
 

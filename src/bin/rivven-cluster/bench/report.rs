@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use rivven_cluster::primitives::saturating_u32;
 use serde::Serialize;
 
 /// All measurements of one run.
@@ -72,8 +73,8 @@ pub struct Disk {
 
 /// Converts a count to a float. This is exact, because counts are far below 2^52.
 pub fn in_float(count: u64) -> f64 {
-    let high = u32::try_from(count >> 32).unwrap_or(u32::MAX);
-    let low = u32::try_from(count & u64::from(u32::MAX)).unwrap_or(u32::MAX);
+    let high = saturating_u32(count >> 32);
+    let low = saturating_u32(count & u64::from(u32::MAX));
     f64::from(high) * 4_294_967_296.0 + f64::from(low)
 }
 

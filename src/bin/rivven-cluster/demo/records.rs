@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -11,6 +11,7 @@ use rivven_cluster::node::{Caller, Reply, Request};
 use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{
     Client, NewTopic, PartitionManager, PartitionSettings, ProduceFailure, Producer, ProducerSettings,
     RouteBy,
@@ -104,7 +105,7 @@ pub async fn play(
         Ok::<(), Failure>(())
     };
     within_time(PATIENCE, "the rest of the records", rest).await??;
-    let outcomes = std::mem::take(&mut *outcomes.lock().unwrap_or_else(PoisonError::into_inner));
+    let outcomes = std::mem::take(&mut *lock(&outcomes));
     let audited = audit(cluster, &client, &partitions, outcomes);
     within_time(PATIENCE, "all replicas to have all records", audited).await?
 }
@@ -164,7 +165,7 @@ async fn produce(
         let began = tokio::time::Instant::now();
         let record = Record { key: None, value: number.to_string().into() };
         let written = producer.send_to(partition, record).await;
-        let mut outcomes = outcomes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outcomes = lock(&outcomes);
         outcomes.slowest = outcomes.slowest.max(began.elapsed());
         match written {
             Ok(written) => {

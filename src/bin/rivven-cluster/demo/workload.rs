@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use rivven_cluster::kv::Command;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Client, ClientError};
 use tokio::task::JoinSet;
 
@@ -61,7 +62,7 @@ impl Workload {
         while let Some(ended) = self.workers.join_next().await {
             ended?;
         }
-        let mut ledger = self.shared.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ledger = lock(&self.shared.ledger);
         Ok(std::mem::take(&mut ledger))
     }
 }
@@ -76,7 +77,7 @@ async fn work(shared: Arc<Shared>) {
         let (key, value) = (format!("demo/{}", number % 1000), format!("value {number}"));
         let command = Command::Put { key: Bytes::from(key), value: Bytes::from(value) }.encode();
         let outcome = shared.client.propose(command.clone()).await;
-        let mut ledger = shared.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ledger = lock(&shared.ledger);
         match outcome {
             Ok(committed) => {
                 ledger.acknowledged.push((command, committed.at.index.value()));

@@ -2,6 +2,7 @@
 //! partitions are in the tests beside this.
 
 use super::*;
+use crate::base::primitives::to_u64;
 
 /// So many operations in a row.
 const LENGTH: u32 = 7;
@@ -65,7 +66,7 @@ impl Stand {
     }
 
     fn operate(&mut self, operation: Operation) {
-        let count = u64::try_from(self.readies.len()).unwrap();
+        let count = to_u64(self.readies.len());
         match operation {
             Operation::Persist => {
                 assert_eq!(self.gate.persist(persist(count + 1, count + 2)), None);
@@ -89,7 +90,7 @@ impl Stand {
                 let released = self.gate.written(id);
                 self.durable = Some(id);
                 if let Some(ready) = released.ready {
-                    let named = |known: &usize| number(u64::try_from(*known).unwrap()) == ready;
+                    let named = |known: &usize| number(to_u64(*known)) == ready;
                     let released = (1..=self.readies.len()).find(named).unwrap();
                     assert!(released > self.released, "what is durable is said once, and in order");
                     self.released = released;
@@ -106,7 +107,7 @@ impl Stand {
     fn send_when_durable(&mut self, ready: usize) {
         self.sent += 1;
         self.waiting.push_back((self.sent, ready));
-        let after = (ready > 0).then(|| number(u64::try_from(ready).unwrap()));
+        let after = (ready > 0).then(|| number(to_u64(ready)));
         if let Some(outbound) = self.gate.send_when_durable(outbound(self.sent), after) {
             self.leave(outbound);
         }

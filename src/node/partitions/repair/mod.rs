@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scrub::Scrub;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, ReadId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::part::Part;
@@ -137,7 +138,7 @@ impl Repair {
     }
 
     pub(in crate::node) fn integrity(&self) -> Integrity {
-        let damaged_batches = u64::try_from(self.damaged.len()).unwrap_or(u64::MAX);
+        let damaged_batches = to_u64(self.damaged.len());
         Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
     }
 

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::lease::{Lease, is_renewal_due, next_lease};
 use super::replies::Question;
 use crate::base::id::{LogIndex, NodeId, RequestId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::part::Part;
@@ -163,7 +164,7 @@ impl Reads {
         }
         let (Some(lease), Some(indexes)) = (self.lease_at(cx, cx.now), cx.indexes()) else { return false };
         let readers = core::mem::take(&mut self.queued);
-        cx.stats.reads_by_lease += u64::try_from(readers.len()).unwrap_or(u64::MAX);
+        cx.stats.reads_by_lease += to_u64(readers.len());
         self.confirm(cx, readers, indexes.commit);
         is_renewal_due(cx, lease.ends.saturating_since(cx.now))
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::application::access::Permissions;
 use crate::application::state_machine::{Frozen, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
+use crate::base::primitives::to_usize;
 use crate::cluster_state::session::Proposal;
 use crate::node::background::Work;
 use crate::node::executor::Inquiry;
@@ -183,7 +184,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn entries(&mut self, from: LogIndex, limit: u32) -> Reply {
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let limit = to_usize(limit);
         let Some(raft) = &self.cx.raft else { return self.cx.reject(Rejection::NotFormed) };
         // At least one entry is returned, or a reader would never get past a large one.
         let entries = raft.committed_entries_within(from, limit, self.cx.config.limits.entries_bytes_max);

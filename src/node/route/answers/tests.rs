@@ -6,6 +6,7 @@ use super::ANSWERS_AT_ONCE;
 use crate::application::kv::{Answer, Command, KeyValue};
 use crate::base::id::{BootId, LogIndex, RequestId, Term, Token, WriteId};
 use crate::base::machine::Machine as _;
+use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
@@ -90,7 +91,7 @@ fn reply_is_produced_only_after_earlier_outputs_are_polled() {
 #[test]
 fn small_replies_are_produced_in_batches_and_none_is_lost() {
     let mut node = with_long_value(usize::MAX);
-    let last = 10 + 2 * u64::try_from(ANSWERS_AT_ONCE).unwrap();
+    let last = 10 + 2 * to_u64(ANSWERS_AT_ONCE);
     (10..=last).for_each(|number| ask(&mut node, number, Request::QueryStale { query: "absent".into() }));
     let first = node.poll();
     assert_eq!(node.cx.outputs.len(), ANSWERS_AT_ONCE - 1, "the others of the first few are there already");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::id::{BootId, LogIndex, Token};
+use crate::base::primitives::to_usize;
 use crate::partition::metadata::command::{Alteration, Registration};
 use crate::partition::metadata::{Partition, Recovery, TopicSpec};
 use crate::partition::planning;
@@ -61,7 +62,7 @@ impl World {
         };
         (1..=nodes).for_each(|node| world.arrive(node));
         world.pass(SECOND * 2);
-        assert_eq!(world.active().len(), usize::try_from(nodes).unwrap(), "all have come");
+        assert_eq!(world.active().len(), to_usize(nodes), "all have come");
         if partitions > 0 {
             world.create("t", partitions);
         }

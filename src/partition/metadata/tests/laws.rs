@@ -5,6 +5,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::*;
+use crate::base::primitives::to_usize;
 
 struct Random(ChaCha8Rng);
 
@@ -37,7 +38,7 @@ fn command(world: &World, random: &mut Random) -> Command {
             (0..).zip(&record.partitions).map(move |(number, _)| PartitionId { topic, number })
         })
         .collect();
-    let place = all.get(usize::try_from(random.below(6)).unwrap()).copied();
+    let place = all.get(to_usize(random.below(6))).copied();
     let record = place.and_then(|place| Some((place, world.metadata.partition(place)?)));
     match (random.below(16), record) {
         (0, _) => Command::RegisterNode(Registration {
@@ -61,12 +62,12 @@ fn command(world: &World, random: &mut Random) -> Command {
             topic: place.topic,
             version: world.metadata.topic(place.topic).unwrap().version,
             min_in_sync: Some(u16::try_from(1 + random.below(3)).unwrap()),
-            recovery: Some([Recovery::Manual, Recovery::Unclean][usize::try_from(random.below(2)).unwrap()]),
+            recovery: Some([Recovery::Manual, Recovery::Unclean][to_usize(random.below(2))]),
             retention: None,
         },
         (9, Some((partition, record))) => {
             let nodes = [Election::Preferred, Election::Designated(node), Election::Unclean(node)];
-            let election = nodes[usize::try_from(random.below(3)).unwrap()];
+            let election = nodes[to_usize(random.below(3))];
             Command::ElectLeader { partition, epoch: record.epoch, election }
         }
         (10 | 11, Some((partition, record))) => {
@@ -114,7 +115,7 @@ fn invariants_hold_after_every_command_and_epochs_are_monotonic() {
         let mut world = World::default();
         let mut done = Vec::new();
         for _ in 0..200 {
-            if let Some(late) = done.get(usize::try_from(random.below(400)).unwrap()).cloned() {
+            if let Some(late) = done.get(to_usize(random.below(400))).cloned() {
                 assert_ne!(world.run(late), Ok(Outcome::Changed), "seed {seed}: a late copy had an effect");
             }
             let next = command(&world, &mut random);

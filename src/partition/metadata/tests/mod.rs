@@ -4,6 +4,7 @@ use super::command::Registration;
 use super::*;
 use crate::base::codec;
 use crate::base::id::{BootId, LeaderEpoch, NodeEpoch, PartitionEpoch, Token};
+use crate::base::primitives::to_u64;
 use crate::partition::planner::Change;
 use crate::partition::retention::Retention;
 use crate::wire::FRAME_BYTES_MAX;
@@ -59,7 +60,7 @@ impl World {
 
     fn run_with_deltas(&mut self, command: Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
         self.log.push(command.clone());
-        let index = LogIndex::new(u64::try_from(self.log.len()).unwrap());
+        let index = LogIndex::new(to_u64(self.log.len()));
         let before = self.metadata.clone();
         let (answer, deltas) = self.metadata.apply(index, &command);
         assert_eq!(self.metadata.check(), Ok(()), "after {command:?}");
@@ -314,7 +315,7 @@ fn second_process_registers_only_after_first_is_fenced() {
     assert_eq!(world.run(same), Ok(Outcome::Registered(world.epoch(1))));
     world.fence(1).unwrap();
     let Ok(Outcome::Registered(epoch)) = world.run(second()) else { panic!("it is fenced") };
-    assert_eq!(epoch.value(), u64::try_from(world.log.len()).unwrap());
+    assert_eq!(epoch.value(), to_u64(world.log.len()));
     // What was meant for the one before does not touch it.
     let late =
         Command::FenceNode { node: id(1), epoch: known, seen: LogIndex::new(1), reason: FenceReason::Dead };
@@ -568,6 +569,6 @@ fn metadata_at_partition_limit_fits_in_one_frame() {
     world.metadata.apply(LogIndex::new(1000), &create("all", 3, 2, &all)).0.unwrap();
     assert!(codec::encode(&world.metadata).len() < FRAME_BYTES_MAX);
     let (refused, _) = world.metadata.apply(LogIndex::new(1001), &create("more", 3, 2, &all[..1]));
-    let total = u64::try_from(PARTITIONS_ACCEPTED + 1).unwrap();
+    let total = to_u64(PARTITIONS_ACCEPTED + 1);
     assert_eq!(refused, Err(Refusal::TooManyPartitions(total)));
 }

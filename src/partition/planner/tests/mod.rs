@@ -3,6 +3,7 @@
 use super::board::Board;
 use super::*;
 use crate::base::id::TopicId;
+use crate::base::primitives::to_usize;
 use crate::partition::hash;
 
 mod reference;
@@ -183,7 +184,7 @@ fn rack_conflict_on_unavailable_nodes_does_not_affect_other_partitions() {
     // Nodes 1 and 2 are away, in a rack with node 3; nodes 4 and 5 have racks of their own.
     let racks = ["a", "a", "a", "b", "c"];
     let nodes = nodes(5, |number, node| {
-        node.rack = Some(racks[usize::try_from(number - 1).unwrap()].to_owned());
+        node.rack = Some(racks[to_usize(number - 1)].to_owned());
         node.standing = if number < 3 { PlanNodeState::Keeps } else { PlanNodeState::Takes };
     });
     let mut placements = fresh(1, 2, 3);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::base::primitives::{to_u64, to_usize};
 
 /// How bad a plan is: replicas that break the rule of racks, replicas away from the shares, moves.
 type Cost = (u32, u64, u64);
@@ -58,7 +59,7 @@ impl Reference<'_> {
     /// Where one more partition leads, which is at `current`.
     fn further(&self, loads: &Loads, current: &[usize]) -> impl Iterator<Item = (u32, (u32, u64))> {
         self.ways.iter().flat_map(move |(way, broken)| {
-            let moves = u64::try_from(way.iter().filter(|node| !current.contains(node)).count()).unwrap();
+            let moves = to_u64(way.iter().filter(|node| !current.contains(node)).count());
             let more: u32 = way.iter().map(|node| 1 << (3 * node)).sum();
             loads.iter().map(move |(load, cost)| (load + more, (cost.0 + *broken, cost.1 + moves)))
         })
@@ -130,7 +131,7 @@ fn compare_all(nodes: &[PlanNode], partitions: u32, factor: u16) -> u64 {
 /// Each of `count` nodes in the rack that `racks` says, with 0 for none; of the weights given, over and over.
 fn described(count: u64, racks: &[u64], weights: &[u32]) -> Vec<PlanNode> {
     nodes(count, |number, node| {
-        let place = usize::try_from(number - 1).unwrap();
+        let place = to_usize(number - 1);
         let rack = racks[place % racks.len()];
         node.rack = (rack > 0).then(|| format!("rack{rack}"));
         node.weight = weights[place % weights.len()];

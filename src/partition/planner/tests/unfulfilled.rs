@@ -1,6 +1,7 @@
 //! Plans where not everything can be fulfilled. Found by the fuzz target `planner`, and by readers.
 
 use super::*;
+use crate::base::primitives::to_usize;
 
 fn in_rack(name: &str, node: &mut PlanNode) {
     node.rack = Some(name.to_owned());
@@ -63,7 +64,7 @@ fn scarce_capacity_goes_to_replica_that_violates_no_constraint() {
     // Node 1 is full. Node 2 has one place left: for partition 0 it would be a second one in rack a, for 1 it is not.
     let scarce = nodes(6, |number, node| {
         let racks = ["a", "a", "b", "c", "d", "e"];
-        in_rack(racks[usize::try_from(number - 1).unwrap()], node);
+        in_rack(racks[to_usize(number - 1)], node);
         match number {
             1 => (node.weight, node.capacity) = (1000, Some(1)),
             2 => node.capacity = Some(2),

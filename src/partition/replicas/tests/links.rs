@@ -1,6 +1,7 @@
 //! Replication over links that are slow or lose messages.
 
 use super::*;
+use crate::base::primitives::to_usize;
 
 const RECORD_BYTES: usize = 10_000;
 const TICK: Duration = Duration::from_millis(50);
@@ -55,7 +56,7 @@ fn record_bytes(message: &Message) -> usize {
 fn behind(partitions: u32, tail_bytes: usize) -> (World, usize) {
     let (answer_bytes, message_bytes) = (5 * RECORD_BYTES, 20 * RECORD_BYTES);
     let settings = Settings { tail_bytes, answer_bytes, message_bytes, ..Settings::default() };
-    let mut world = World::new(usize::try_from(partitions).unwrap(), settings);
+    let mut world = World::new(to_usize(partitions), settings);
     world.run();
     world.crash(3);
     let records = records::encode(&[Record { key: None, value: vec![7; RECORD_BYTES].into() }]);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::io::{Answer, Consume, PartitionRequest, Produce};
 use super::*;
 use crate::base::id::{BootId, LogIndex, Offset, ProducerId, Token, TopicId};
+use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::log::Logs;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, Delta, Election, FenceReason, Outcome, Recovery, TopicSpec};
@@ -324,7 +325,7 @@ fn acknowledged_records_are_on_every_disk() {
 fn idle_follower_fetches_periodically_and_gets_no_response() {
     let mut world = World::new(6, Settings::default());
     (0..6).for_each(|number| {
-        let leader = NODES[usize::try_from(number).unwrap() % 3];
+        let leader = NODES[to_usize(number) % 3];
         world.produce(leader, number, &["a"]);
     });
     world.sleep(5_000);
@@ -460,7 +461,7 @@ fn invalid_batches_are_rejected_and_not_written() {
     world.run();
     let sound = produce(&["a"], None);
     let large = produce(&["a"; 12], None);
-    let length = u64::try_from(large.records.len()).unwrap();
+    let length = to_u64(large.records.len());
     let damaged = Produce { records: Bytes::from_static(b"no records at all"), ..sound.clone() };
     let wrong = Produce { count: 2, ..sound.clone() };
     let empty = Produce { count: 0, ..sound.clone() };
@@ -566,7 +567,7 @@ fn records_corrupted_in_transit_are_fetched_again() {
 fn topic_deletion_cost_is_proportional_to_deleted_partitions() {
     let mut world = World::new(8, Settings::default());
     for number in 0..8 {
-        (0..10).for_each(|_| _ = world.produce(NODES[usize::try_from(number % 3).unwrap()], number, &["a"]));
+        (0..10).for_each(|_| _ = world.produce(NODES[to_usize(number % 3)], number, &["a"]));
     }
     world.run();
     let steps = |world: &World| world.hosts[&id(1)].replicas.tails.steps;

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::*;
+use crate::base::primitives::to_usize;
 use crate::partition::log::Read;
 
 /// A partition with three batches that only the disk has, and so many consumers that begin at the start.
@@ -95,7 +96,7 @@ fn committed_records_stay_readable_below_min_isr() {
         panic!("{:?}", world.replies[&request])
     };
     assert_eq!((start, end), (Offset::new(0), Offset::new(2)));
-    let committed = ["a", "b"][..usize::try_from(high_watermark.value()).unwrap()].to_vec();
+    let committed = ["a", "b"][..to_usize(high_watermark.value())].to_vec();
     assert!(committed.starts_with(&["a"]));
     assert_eq!(world.values(2, 0, 0), committed);
 }

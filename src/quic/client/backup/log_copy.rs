@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::node::{Reply, Request};
 use crate::partition::log::What;
@@ -149,7 +150,7 @@ impl LogCopy {
         }
         let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
         self.lost.push(earlier.map_or(left.start, |earlier| earlier.start)..end);
-        let count = u32::try_from(end.value() - left.start.value()).unwrap_or(u32::MAX);
+        let count = saturating_u32(end.value() - left.start.value());
         let (epoch, time) = (self.last.unwrap_or(epoch), WallSeconds::UNKNOWN);
         Ok(Batch { first: left.start, epoch, count, stamp: None, time, records: Bytes::new() })
     }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::log_copy::{LogCopy, Replicas};
 use super::{OnlineBackupError, Output};
 use crate::base::id::{LogIndex, PartitionId, TopicId};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::Metadata;
@@ -61,8 +62,7 @@ pub(super) async fn copy(
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
     let all: Vec<PartitionId> =
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
-    let read_bytes =
-        (ROUND_BYTES / u32::try_from(all.len().max(1)).unwrap_or(u32::MAX)).clamp(READ_BYTES.0, READ_BYTES.1);
+    let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES.0, READ_BYTES.1);
     let (ready, running, stalled, deleted, gaps) = Default::default();
     let mut copying =
         Copying { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };

@@ -18,6 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::base::flow::PIECES;
 use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::{saturating_u32, to_u64};
 use crate::client::Unanswered;
 use crate::node::extension::exchange::Direction;
 use crate::partition::log::BATCHES_PER_READ;
@@ -135,10 +136,10 @@ impl Fetcher {
         let batch_bytes =
             last.iter().map(|batch| batch.records.len()).sum::<usize>().div_ceil(last.len()).max(1);
         let batch_records =
-            last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(count(last.len()));
+            last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(to_u64(last.len()));
         // Half a piece leaves room for larger records.
         let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
-        let (bytes, records) = (batches * batch_bytes, count(batches) * batch_records);
+        let (bytes, records) = (batches * batch_bytes, to_u64(batches) * batch_records);
         let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
         let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.num_permits()).sum();
         while from < high_watermark
@@ -155,12 +156,8 @@ impl Fetcher {
     }
 }
 
-fn count(number: usize) -> u64 {
-    u64::try_from(number).unwrap_or(u64::MAX)
-}
-
 /// Returns the question for a range that has about this many bytes.
 fn range(from: Offset, until: Offset, bytes: usize) -> Question {
-    let bytes = u32::try_from(2 * bytes).unwrap_or(u32::MAX);
+    let bytes = saturating_u32(2 * bytes);
     Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)
 }

@@ -12,6 +12,7 @@ use self::fetcher::Fetcher;
 use super::leader_request::{Ended, Target};
 use crate::application::state_machine::catch_panic;
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
+use crate::base::primitives::saturating_u32;
 use crate::client::{Consumed, Discontinuity, Reader, ReaderStep, RecordPosition, StartAt, Unanswered};
 use crate::node::extension::exchange::Direction;
 use crate::node::{Reply, Request};
@@ -291,7 +292,7 @@ impl Consumer {
         if let Some(route) = self.target.route().ok().filter(|_| self.target.partitions.has_exchanges()) {
             let (limit, _) =
                 self.target.partitions.exchanges().link(Direction::Read, &route.address).window();
-            consume.bytes = consume.bytes.min(u32::try_from(limit).unwrap_or(u32::MAX));
+            consume.bytes = consume.bytes.min(saturating_u32(limit));
         }
         Question::Plain(PartitionRequest::Consume(consume))
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use metrics::Gauge;
 
 use crate::base::id::Offset;
+use crate::base::primitives::saturating_u32;
 
 /// The next offset to deliver and the high watermark of each partition.
 pub(super) struct Lags {
@@ -54,8 +55,7 @@ impl Lags {
             Some(offsets) => self.of.insert(number, offsets),
             None => self.of.remove(&number),
         };
-        let [before, after] =
-            [before, offsets].map(|it| u32::try_from(it.map_or(0, lag)).unwrap_or(u32::MAX));
+        let [before, after] = [before, offsets].map(|it| saturating_u32(it.map_or(0, lag)));
         self.shown.increment(f64::from(after) - f64::from(before));
     }
 }

@@ -6,7 +6,7 @@ mod options;
 mod reader;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Notify, broadcast};
 use tokio::task::AbortHandle;
@@ -19,6 +19,7 @@ use super::partition_manager::PartitionManager;
 use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::base::id::Offset;
 use crate::base::machine::Machine as _;
+use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::client::{
     ClientError, Discontinuity, Group, GroupInput, GroupRecords, GroupSettings, PartitionError,
@@ -215,7 +216,7 @@ impl State {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn now(&self) -> Instant {

@@ -1,12 +1,13 @@
 //! Local copy of the metadata that follows the cluster's log.
 
 use core::time::Duration;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use crate::base::id::LogIndex;
+use crate::base::primitives::unpoisoned;
 use crate::partition::metadata::{Delta, Metadata};
 use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
@@ -54,7 +55,7 @@ impl Follower {
     }
 
     fn execute(&self, Followed { applied, commands }: Followed) {
-        let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
+        let mut copy = unpoisoned(self.copy.write());
         for (index, command) in commands {
             // A node that is behind may return commands that the copy has already applied.
             if index > copy.at {
@@ -71,7 +72,7 @@ impl Follower {
     }
 
     pub(super) fn replace(&self, at: LogIndex, metadata: Metadata) {
-        let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
+        let mut copy = unpoisoned(self.copy.write());
         if at > copy.at {
             *copy = Copy { at, metadata };
             let _ = self.news.send(MetadataEvent::FetchedAnew(at));

@@ -17,7 +17,7 @@ mod follower;
 
 use core::fmt;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
 use tokio::task::JoinHandle;
@@ -27,6 +27,7 @@ use self::follower::{Copy, Follower};
 use super::exchanges::Exchanges;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::base::knobs::Knob;
+use crate::base::primitives::{saturating_u32, unpoisoned};
 use crate::client::{ClientError, PartitionError};
 use crate::partition::controller::{Explanation, schedule};
 use crate::partition::hash::partition_of;
@@ -319,7 +320,7 @@ impl PartitionManager {
         let length =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
         let from = self.with_metadata(length).ok_or_else(unknown)?;
-        let from = u32::try_from(from).unwrap_or(u32::MAX);
+        let from = saturating_u32(from);
         let plan = |metadata: &Metadata| {
             let (topic, record) = metadata.topic_named(name).ok_or_else(unknown)?;
             let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
@@ -392,7 +393,7 @@ impl PartitionManager {
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
         for (number, part) in changes.chunks(length).enumerate() {
-            let from = u32::try_from(number * length).unwrap_or(u32::MAX);
+            let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
             let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
@@ -443,7 +444,7 @@ impl PartitionManager {
     ///
     /// The copy is locked against updates during the call, so `read` must not block or call the manager.
     pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
-        read(&self.copy.read().unwrap_or_else(PoisonError::into_inner).metadata)
+        read(&unpoisoned(self.copy.read()).metadata)
     }
 
     /// Returns the number of partitions of a topic, according to the local copy.
@@ -579,11 +580,11 @@ impl PartitionManager {
         decode: impl Fn(&OpaqueBatch) -> Result<Vec<Record>, E> + Send + Sync + 'static,
     ) {
         let decoder = Arc::new(move |batch: &OpaqueBatch| decode(batch).map_err(|error| error.to_string()));
-        self.decoders.write().unwrap_or_else(PoisonError::into_inner).insert(format, decoder);
+        unpoisoned(self.decoders.write()).insert(format, decoder);
     }
 
     pub(super) fn decoder(&self, format: u8) -> Option<Arc<Decoder>> {
-        self.decoders.read().unwrap_or_else(PoisonError::into_inner).get(&format).cloned()
+        unpoisoned(self.decoders.read()).get(&format).cloned()
     }
 
     pub(super) fn exchanges(&self) -> &Exchanges {

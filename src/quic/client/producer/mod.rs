@@ -22,7 +22,7 @@ mod writer;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -32,6 +32,7 @@ use self::queued::{Claim, Content, Queued};
 use self::writer::Writer;
 use super::leader_request::Target;
 use super::rounds::Rounds;
+use crate::base::primitives::lock;
 use crate::base::rng::{Seed, Stream};
 use crate::client::ClientError;
 use crate::partition::records::{OpaqueBatch, Record};
@@ -175,14 +176,14 @@ impl Producer {
 
     fn next_turn(&self) -> Result<u32, PartitionError> {
         let partitions = self.partitions.partitions(&self.topic)?;
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = lock(&self.queues);
         queues.turn = (queues.turn + 1) % partitions.max(1);
         Ok(queues.turn)
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
     fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = lock(&self.queues);
         let Queues { of, names, .. } = &mut *queues;
         let begin = || {
             let (sender, receiver) = mpsc::channel(QUEUED_MAX);

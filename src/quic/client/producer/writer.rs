@@ -20,6 +20,7 @@ use super::queued::{Caller, Content, ProduceFailure, Queued, Written};
 use super::settings::ProducerSettings;
 use crate::base::flow::Window;
 use crate::base::id::{Offset, ProducerId};
+use crate::base::primitives::saturating_u32;
 use crate::base::rng::{Seed, Stream};
 use crate::client::{Stamps, Unanswered};
 use crate::partition::records;
@@ -162,8 +163,7 @@ impl Writer {
             }
             callers.push(caller);
         }
-        let (count, records) =
-            opaque.unwrap_or_else(|| (u32::try_from(all.len()).unwrap_or(u32::MAX), records::encode(&all)));
+        let (count, records) = opaque.unwrap_or_else(|| (saturating_u32(all.len()), records::encode(&all)));
         let stamps = self.idle.pop().unwrap_or_else(|| {
             let later = Seed::new(self.names.draw()).stream("producer of a partition", 0);
             Stamps::new(ProducerId::new(self.names.draw()), later)

@@ -5,7 +5,7 @@
 //! permits only the join request.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionId, Incoming, VarInt};
@@ -19,6 +19,7 @@ use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureSc
 use super::{
     Endpoint, Environment, TlsSettings, Use, check_chain, endpoint_config, in_tls, secrets, transport_config,
 };
+use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::server_name;
@@ -54,7 +55,7 @@ fn uses(connection: &quinn::Connection, protocol: &[u8]) -> bool {
 
 impl Endpoint {
     fn source(&self) -> (TlsSettings, Credentials) {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.source).clone()
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {

@@ -13,7 +13,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Runtime, VarInt};
@@ -33,6 +33,7 @@ use super::names::{Names, Resolver, SystemResolver};
 use super::trust::{Trust, verify};
 use super::udp::Udp;
 use crate::application::access::{Principal, Sender};
+use crate::base::primitives::{lock, saturating_u32};
 use crate::base::rng::{Seed, Stream};
 use crate::node::Caller;
 use crate::quic::{Credentials, CredentialsError, Identity};
@@ -232,7 +233,7 @@ impl Endpoint {
 
     /// Returns the name and the ID of the current certificate.
     pub(in crate::quic) fn sender(&self) -> Sender {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).1.sender()
+        lock(&self.source).1.sender()
     }
 
     /// Dials with the current credentials.
@@ -241,7 +242,7 @@ impl Endpoint {
         address: SocketAddr,
         server_name: &str,
     ) -> Result<quinn::Connecting, quinn::ConnectError> {
-        let config = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let config = lock(&self.client).clone();
         self.quinn.connect_with(config, address, server_name)
     }
 }
@@ -270,8 +271,8 @@ impl Renewable {
         let (server, client) =
             (server_config(&tls_settings, credentials)?, client_config(&tls_settings, credentials)?);
         self.endpoint.set_server_config(server);
-        *self.endpoint.client.lock().unwrap_or_else(PoisonError::into_inner) = client;
-        self.endpoint.source.lock().unwrap_or_else(PoisonError::into_inner).1 = credentials.clone();
+        *lock(&self.endpoint.client) = client;
+        lock(&self.endpoint.source).1 = credentials.clone();
         self.endpoint.trust.set_authorities(&credentials.authorities);
         self.tls_settings = tls_settings;
         export_expiry(&self.tls_settings.purpose, credentials);
@@ -331,7 +332,7 @@ pub(in crate::quic) fn open(
 fn export_expiry(purpose: &Use, credentials: &Credentials) {
     if let (Use::Node, Some(expires)) = (purpose, credentials.expires()) {
         // Exact until the year 2106.
-        let expires = f64::from(u32::try_from(expires).unwrap_or(u32::MAX));
+        let expires = f64::from(saturating_u32(expires));
         metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
     }
 }
@@ -468,9 +469,7 @@ fn client_config(
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport_config(purpose)));
     let ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewals)));
-    config.initial_dst_cid_provider(Arc::new(move || {
-        ids.lock().unwrap_or_else(PoisonError::into_inner).generate_cid()
-    }));
+    config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
     Ok(config)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::partition::log::Logs;
+use rivven_cluster::primitives::to_usize;
 
 use super::{Committed, Records};
 
@@ -44,7 +45,7 @@ impl Records {
             let lost = self.lost.entry(partition).or_default();
             *lost += 1;
             let survives = self.minimum.get(&partition).copied().unwrap_or(1);
-            if usize::try_from(*lost).unwrap_or(usize::MAX) >= survives {
+            if to_usize(*lost) >= survives {
                 self.given_up.insert(partition);
             }
         }

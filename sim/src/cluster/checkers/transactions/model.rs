@@ -10,6 +10,7 @@ use rivven_cluster::kv::{
     Command, DELETED_MAX, Entry, HELD_MAX, INDEXES, Operation, Outcome, Page, Range, Refusal, SYSTEM_KEYS,
     SYSTEM_PREFIX, TRANSACTIONS, Test, Transacted, Transaction,
 };
+use rivven_cluster::primitives::to_u64;
 
 /// Keys, each with its entry and its version.
 pub(super) type Keys = BTreeMap<Bytes, (Entry, u64)>;
@@ -135,7 +136,7 @@ impl Model {
                 let keys: Vec<Bytes> = self.keys_in(&range).map(|(key, _)| key.clone()).collect();
                 let count = keys.len();
                 keys.into_iter().for_each(|key| _ = self.set(applied.at, key, None));
-                Outcome::Deleted(u64::try_from(count).unwrap_or(u64::MAX))
+                Outcome::Deleted(to_u64(count))
             }
             Operation::Scan(scan) => {
                 let entries =

@@ -23,6 +23,7 @@ use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, Read, What};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::{Batch, Stamp};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{BIRTH, Entry, HardState, Membership, Position, Snapshot};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::WallSeconds;
@@ -186,7 +187,7 @@ impl Life {
     fn batch(&mut self, first: Offset) -> Batch {
         let value = self.bytes(900);
         let count = u32::try_from(self.choices.between(1, 4)).expect("a small number");
-        let all = vec![Record { key: None, value }; usize::try_from(count).expect("a small number")];
+        let all = vec![Record { key: None, value }; to_usize(count)];
         let producer = ProducerId::new(self.choices.below(3));
         let stamp = self.choices.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
         let epoch = LeaderEpoch::new(self.batches / 20);
@@ -229,7 +230,7 @@ impl Life {
     }
 
     fn bytes(&mut self, most: u64) -> Bytes {
-        let mut bytes = vec![0; usize::try_from(self.choices.below(most)).unwrap_or_default()];
+        let mut bytes = vec![0; to_usize(self.choices.below(most))];
         self.choices.fill(&mut bytes);
         Bytes::from(bytes)
     }

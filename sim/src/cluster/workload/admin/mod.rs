@@ -11,6 +11,7 @@ use rivven_cluster::partition::metadata::{
 };
 use rivven_cluster::partition::planning;
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 pub(super) use self::requests::administer;
@@ -29,8 +30,8 @@ pub(crate) const FIRST_TOPIC: &str = "topic-0";
 
 /// Draws the next command for a cluster with this metadata.
 pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
-    let count = u64::try_from(metadata.partitions()).unwrap_or(u64::MAX);
-    let place = usize::try_from(choices.below(count.max(1))).unwrap_or_default();
+    let count = to_u64(metadata.partitions());
+    let place = to_usize(choices.below(count.max(1)));
     let found = metadata.all_partitions().nth(place);
     match choices.below(16) {
         0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),

@@ -7,6 +7,7 @@ use rivven_cluster::client::{NewTopic, PartitionError, TopicChanges};
 use rivven_cluster::id::{LogIndex, TopicId};
 use rivven_cluster::node::Caller;
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Metadata, NodeState};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::{Client, PartitionManager};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -76,7 +77,7 @@ async fn raise_level(actor: Actor, client: Client) {
 fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-    let are_up = active >= REPLICAS_MAX.min(usize::try_from(shape.founders()).unwrap_or_default());
+    let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
     let large = || create_large(metadata, shape.partitions).filter(|_| shape.is_crowded());
     actor.draw(|choices| match metadata.topic_named(FIRST_TOPIC) {
         None if are_up => create(metadata, FIRST_TOPIC.to_owned(), choices),

@@ -65,19 +65,3 @@ impl Plan {
         })
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use rivven_cluster::kv::Operation;
-
-    use super::*;
-
-    #[test]
-    fn transactions_differ_from_commands_with_tickets() {
-        let transaction = Transaction::new().then(Operation::hold("rivven/lock/1/a/1", "alone"));
-        assert_eq!(transaction_in(&transaction.encode()), Some(transaction.clone()));
-        assert_eq!(transaction_in(&Transaction::new().encode()), Some(Transaction::new()));
-        let ticket = Ticket { client: u64::from(TRANSACTION), operation: 1 };
-        assert_eq!(transaction_in(&ticket.wrap(&transaction.encode())), None);
-    }
-}

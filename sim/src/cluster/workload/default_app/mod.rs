@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rivven_cluster::Typed;
 use rivven_cluster::kv::{Answer, Command, KeyValue, WithMap, own_query};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{DatabaseResult, Stored};
 use rivven_cluster::wire::codec;
@@ -46,7 +47,7 @@ impl DefaultApp {
 
     fn value(&self, ticket: Ticket, choices: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
-        let length = usize::try_from(choices.below(self.value_bytes_max)).unwrap_or_default();
+        let length = to_usize(choices.below(self.value_bytes_max));
         while value.len() < length {
             value.push('-');
         }

@@ -1,6 +1,6 @@
 //! The flight recorder in the pure world: recordings are replayed, and nodes continue from their images.
 
-use rivven_cluster::flight::{Flight, Key, Payloads, Ring};
+use rivven_cluster::flight::{Key, Payloads, Ring};
 
 use super::World;
 use super::event::Event;

@@ -5,6 +5,7 @@
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Input;
+use rivven_cluster::primitives::saturating_u32;
 use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
 
 use super::World;
@@ -42,7 +43,7 @@ impl<A: Application> World<A> {
     fn read_wall_clock(&mut self, node: u64) -> Input {
         let seconds = i64::try_from(WALL + self.now / SECOND).unwrap_or(i64::MAX);
         let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
-        Input::WallClock(WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX)))
+        Input::WallClock(WallSeconds(saturating_u32(seconds)))
     }
 
     /// Sets the error of a node's wall clock, and lets the node read the clock.

@@ -10,6 +10,7 @@ use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
 use rivven_cluster::wire::codec;
 
@@ -50,15 +51,11 @@ enum Piece {
     Produced(PartitionId, u64, u64),
 }
 
-fn size(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
-}
-
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
 impl Parcel {
     pub(super) fn length(&self) -> u64 {
         OVERHEAD
-            + size(match self {
+            + to_u64(match self {
                 Parcel::Message(_, message) => codec::encoded_length(message),
                 Parcel::Request(_, request, _) => codec::encoded_length(request),
                 Parcel::Reply(_, reply) => codec::encoded_length(reply),
@@ -179,8 +176,8 @@ impl Link {
             if let (Piece::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
                 self.repeated = Some((partition, first));
             }
-            self.waiting += size(length);
-            self.distinct += if *copies == 1 { size(length) } else { 0 };
+            self.waiting += to_u64(length);
+            self.distinct += if *copies == 1 { to_u64(length) } else { 0 };
         }
         lane.push_back((takes, parcel));
         Sent::Waits((!core::mem::replace(&mut self.is_scheduled, true)).then_some(self.busy_until))
@@ -204,12 +201,12 @@ impl Link {
             }
         }
         for (piece, length) in done.iter().flat_map(|(_, parcel)| parcel.pieces()) {
-            self.waiting -= size(length);
+            self.waiting -= to_u64(length);
             let copies = self.copies.remove(&piece).unwrap_or_default();
             if copies > 1 {
                 self.copies.insert(piece, copies - 1);
             } else {
-                self.distinct = self.distinct.saturating_sub(size(length));
+                self.distinct = self.distinct.saturating_sub(to_u64(length));
             }
         }
         self.busy_until = at;

@@ -58,6 +58,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::flight::{Ring, Tape};
 use rivven_cluster::knobs::Knobs;
+use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
 use self::client_state::Client;
@@ -86,7 +87,7 @@ use crate::kit::trace::Trace;
 
 /// Returns the index of a host or a client, which are numbered from 1.
 fn place(number: u64) -> usize {
-    usize::try_from(number - 1).unwrap_or_default()
+    to_usize(number - 1)
 }
 
 /// Returns the key of the random stream for the pauses of a client. The key of a node is its number.
@@ -300,7 +301,7 @@ impl<A: Application> World<A> {
 
     /// Handles all events before `at`. Returns whether more events follow.
     pub fn play_until(&mut self, at: Duration) -> bool {
-        let at = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
+        let at = saturating_u64(at.as_nanos());
         while self.queue.next_at().is_some_and(|next| next < at) {
             if !self.step() {
                 return false;

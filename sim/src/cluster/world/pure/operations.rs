@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::node::Input;
+use rivven_cluster::primitives::{saturating_u32, to_usize};
 use rivven_cluster::raft::Membership;
 use rivven_cluster::time::WallSeconds;
 
@@ -153,7 +154,7 @@ impl<A: Application> World<A> {
 
     pub(super) fn wall(&self) -> WallSeconds {
         let seconds = WALL + self.now / (1000 * MILLISECOND);
-        WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
+        WallSeconds(saturating_u32(seconds))
     }
 
     fn members_of(&self, node: u64) -> Option<&Membership> {
@@ -203,7 +204,7 @@ impl<A: Application> World<A> {
         let members = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
         let all: Option<Vec<_>> = members.map(|other| self.members_of(other)).collect();
         all.is_some_and(|all| {
-            let nodes = usize::try_from(self.scenario.shape.nodes).unwrap_or(usize::MAX);
+            let nodes = to_usize(self.scenario.shape.nodes);
             all.iter().all(|members| !members.is_joint() && members.voters().len() == nodes)
         })
     }

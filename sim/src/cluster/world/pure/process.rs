@@ -13,6 +13,7 @@ use rivven_cluster::node::{
     BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError,
 };
 use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::state_machine::{Frozen, StateMachine};
@@ -248,7 +249,7 @@ impl<M: StateMachine> Process<M> {
         let Program::Released(released) = &self.program else { return Vec::new() };
         let state = |replica: &protocol::Replica| {
             let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
-            let min_in_sync = usize::try_from(min_in_sync).unwrap_or(usize::MAX);
+            let min_in_sync = to_usize(min_in_sync);
             (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
         };
         released.1.replicas.iter().map(state).collect()

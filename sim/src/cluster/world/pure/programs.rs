@@ -16,6 +16,7 @@ use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::{Caller, Reply, Request};
+use rivven_cluster::primitives::{lock, saturating_u64, to_u64};
 use rivven_cluster::quic::{
     BoxFuture, Client, ClientConfig, JoinConfig, JoinError, SimulatedTransport, Welcome,
 };
@@ -36,7 +37,6 @@ use crate::cluster::workload::tenants::PROGRAMS;
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::runtime::MILLISECOND;
-use crate::kit::runtime::lock::lock;
 
 /// Longest time between two turns, in milliseconds.
 const TURN_INTERVAL: u64 = 5;
@@ -103,7 +103,7 @@ impl Site for Outbox {
         let client = FIRST_CLIENT + mail.clients;
         mail.clients += 1;
         // Each client begins with another node.
-        let count = u64::try_from(mail.ids.len()).unwrap_or(1);
+        let count = to_u64(mail.ids.len());
         let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
         let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
         let (credentials, role) = (credentials(holder, 0), holder.principal.role());
@@ -216,7 +216,7 @@ impl<A: Application> World<A> {
                 self.checkers.broken(Rule::Clients, what);
             }
             let connected_by = connected_by.saturating_duration_since(programs.origin).as_nanos();
-            self.send_request(attempt, request, u64::try_from(connected_by).unwrap_or(u64::MAX));
+            self.send_request(attempt, request, saturating_u64(connected_by));
         }
         if !have_ended {
             programs.due = now + TURN_INTERVAL;

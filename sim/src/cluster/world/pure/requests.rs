@@ -5,6 +5,7 @@
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::RequestId;
 use rivven_cluster::node::{Input, Reply, Request};
+use rivven_cluster::primitives::to_usize;
 
 use super::event::{Attempt, Event};
 use super::links::Parcel;
@@ -35,7 +36,7 @@ impl<A: Application> World<A> {
 
     /// Decides the fate of a request or a reply whose last byte leaves at a time.
     pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: Parcel) {
-        let length = || usize::try_from(parcel.length()).unwrap_or(usize::MAX);
+        let length = || to_usize(parcel.length());
         let arrival = RETRANSMISSIONS
             .iter()
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));

@@ -9,6 +9,7 @@ use rivven_cluster::effort;
 use rivven_cluster::id::{RequestId, TopicId};
 use rivven_cluster::node::{Caller, Input, Request};
 use rivven_cluster::partition::metadata::Command;
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::session::Proposal;
 
 use super::World;
@@ -37,7 +38,7 @@ impl<A: Application> World<A> {
         if self.is_watched {
             self.checkers.works(self.roster.id(node), effort);
         }
-        let unit = u64::try_from(effort::UNIT.as_nanos()).unwrap_or(u64::MAX);
+        let unit = saturating_u64(effort::UNIT.as_nanos());
         let mut cost = Some(effort.saturating_mul(unit)).filter(|cost| *cost >= SHORT).unwrap_or_default();
         let most = self.scenario.shape.stall_micros;
         if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {

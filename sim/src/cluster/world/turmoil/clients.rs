@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Caller;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinError, Welcome};
 use rivven_cluster::rng::Seed;
 use tokio::task::JoinSet;
@@ -23,7 +24,6 @@ use crate::cluster::world::identities::{Holder, cluster};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
 use crate::kit::quic::tls::key_pair;
-use crate::kit::runtime::lock::lock;
 
 /// Opens clients on the host of the clients.
 struct ClientHost {

@@ -4,11 +4,11 @@ use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::Clock;
+use rivven_cluster::primitives::{lock, saturating_u32};
 use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(super) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
 use crate::kit::runtime::clock::Skew;
-use crate::kit::runtime::lock::lock;
 
 /// A clock that faults can set ahead or make drift. All processes of a host share its skew.
 #[derive(Clone)]
@@ -40,6 +40,6 @@ impl Clock for SkewedClock {
 
     fn wall(&self) -> WallSeconds {
         let seconds = WALL + self.now().as_nanos() / 1_000_000_000;
-        WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
+        WallSeconds(saturating_u32(seconds))
     }
 }

@@ -8,6 +8,7 @@ use rivven_cluster::id::{ReadId, WriteId};
 use rivven_cluster::node::{BackgroundJob, WriteBatch};
 use rivven_cluster::partition::log::Read;
 use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
@@ -20,7 +21,6 @@ use crate::cluster::checkers::Checkers;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::disk::NodeDisk;
 use crate::kit::faults::FaultKind;
-use crate::kit::runtime::lock::lock;
 
 /// Longest pause of a node that syncs a write on its own thread, as [`run_dedicated`](rivven_cluster::driver::run_dedicated)
 /// documents it.

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use rivven_cluster::driver::{Clock, DriverError, StorageError, Watched};
 use rivven_cluster::formation::LISTENING_TIME;
 use rivven_cluster::node::{Caller, Config, Durable, Halt, StartError};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{LaunchError, NodeBuilder, Parts, RaftNode, RaftNodeError};
 use tokio::sync::Notify;
 
@@ -28,7 +29,6 @@ use crate::cluster::workload::app::{Application, Recorded};
 use crate::cluster::world::identities::{Holder, owner};
 use crate::cluster::world::listing::has_forgotten;
 use crate::kit::faults::{FaultKind, Host};
-use crate::kit::runtime::lock::lock;
 use crate::reachable;
 
 /// Port on which nodes listen.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_cluster::id::PeerName;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, Resolver};
 use rivven_cluster::rng::Seed;
 use tokio::time::sleep;
@@ -19,7 +20,6 @@ use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{FaultKind, Host, NetworkFaults};
 use crate::kit::quic::entropy::provider;
 use crate::kit::quic::socket::{Datagrams, SimSocket};
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::Trace;
 
 /// State that all sockets of a run share.

@@ -1,6 +1,7 @@
 //! Operator actions on the whole cluster in the turmoil world, which affect hosts and disks.
 
 use rivven_cluster::driver::backup::BackupError;
+use rivven_cluster::primitives::{lock, saturating_u32, to_usize};
 use rivven_cluster::time::WallSeconds;
 use turmoil::Sim;
 
@@ -12,7 +13,6 @@ use crate::cluster::storage::offline::Held;
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
-use crate::kit::runtime::lock::lock;
 
 /// Time after the last fault in which a cluster should have formed, in milliseconds.
 const FORMING_TIME: u64 = 5000;
@@ -114,7 +114,7 @@ where
         let Some(window) = self.operation.founder.map(|place| self.scenario.faults[place].clone()) else {
             return;
         };
-        let all = usize::try_from(self.scenario.shape.nodes).unwrap_or(usize::MAX);
+        let all = to_usize(self.scenario.shape.nodes);
         let can_spare = {
             let checkers = lock(&self.shared.checkers);
             !checkers.members().is_joint() && checkers.members().voters().len() == all
@@ -144,7 +144,7 @@ where
     }
 
     fn wall(&self) -> WallSeconds {
-        WallSeconds(u32::try_from(WALL + self.now / 1000).unwrap_or(u32::MAX))
+        WallSeconds(saturating_u32(WALL + self.now / 1000))
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.

@@ -1,5 +1,6 @@
 //! Connects the programs of the turmoil world to its checkers, and carries out what an operator does to a host.
 
+use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::net::host_name;
@@ -9,7 +10,6 @@ use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::Order;
 use crate::cluster::world::phases::Phases;
 use crate::kit::faults::Fault;
-use crate::kit::runtime::lock::lock;
 use crate::reachable;
 
 impl<A> Run<A>

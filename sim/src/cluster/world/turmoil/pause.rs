@@ -13,8 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
-
-use crate::kit::runtime::lock::lock;
+use rivven_cluster::primitives::lock;
 
 /// A switch that pauses and resumes the tasks of one host.
 #[derive(Clone, Debug, Default)]

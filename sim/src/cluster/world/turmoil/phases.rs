@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::run::Run;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::history::{History, Outcome};
 use crate::cluster::world::phases::{INTERVAL, Service};
-use crate::kit::runtime::lock::lock;
 
 /// Returns the time at which a client sent the last call that was answered, in milliseconds.
 fn served(history: &History, client: u64) -> u64 {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::primitives::lock;
+
 use crate::kit::faults::{Effects, Fault, FaultKind, Window};
-use crate::kit::runtime::lock::lock;
 
 /// The faults that affect single nodes, and the effects of all faults.
 #[derive(Default)]

@@ -2,6 +2,7 @@
 
 use rivven_cluster::driver::Observer;
 use rivven_cluster::node::{Event, Input, Node, Output};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Role;
 use rivven_cluster::state_machine::StateMachine as _;
 use rivven_cluster::time::Instant;
@@ -14,7 +15,6 @@ use crate::cluster::workload::app::{Application, Recorded};
 use crate::cluster::workload::stage::Phase;
 use crate::kit::faults::FaultKind;
 use crate::kit::report::{NodeView, Picture};
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::Record;
 
 /// The observer of one process.

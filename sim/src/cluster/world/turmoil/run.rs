@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
+use rivven_cluster::primitives::{lock, saturating_u64, to_usize};
 use turmoil::Sim;
 
 use super::super::{Options, Report};
@@ -34,7 +35,6 @@ use crate::cluster::world::roster::Roster;
 use crate::cluster::world::stored::{Ended, Image};
 use crate::kit::faults::{Fault, FaultKind, Host, NetworkFaults, Window};
 use crate::kit::quic::entropy;
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::{Record, Trace};
 use crate::reachable;
 
@@ -175,7 +175,7 @@ where
             .build();
         self.populate(&mut sim);
         while !self.is_over(&mut sim) {
-            self.now = u64::try_from(sim.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.now = saturating_u64(sim.elapsed().as_millis());
             self.end_phase();
             self.switch_faults(&mut sim);
             self.serve_programs(&mut sim);
@@ -418,7 +418,7 @@ where
     }
 
     pub(super) fn hardware(&self, node: u64) -> &Hardware {
-        &self.hardware[usize::try_from(node - 1).unwrap_or_default()]
+        &self.hardware[to_usize(node - 1)]
     }
 
     fn report(&self, report: &mut Report) {

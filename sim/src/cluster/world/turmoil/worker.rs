@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Answered, Client, ClientError, ClientSession, Committed};
 use rivven_cluster::rng::Seed;
 use tokio::time::timeout;
@@ -13,7 +14,6 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::workload::history::{History, Outcome};
 use crate::cluster::workload::stage::Actor;
-use crate::kit::runtime::lock::lock;
 use crate::kit::trace::{Record, Trace};
 
 /// Lifetime of a session. Some of them expire while their clients wait for a leader.

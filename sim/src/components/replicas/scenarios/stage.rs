@@ -7,6 +7,7 @@ use rivven_cluster::id::{NodeEpoch, NodeId, PartitionId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partition};
 use rivven_cluster::partition::replica::io::{Acks, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Stats};
+use rivven_cluster::primitives::to_usize;
 
 pub(super) use super::super::world::Packet;
 use super::super::world::{SETTINGS, World};
@@ -43,7 +44,7 @@ pub struct Stage {
 }
 
 fn place(node: u64) -> usize {
-    usize::try_from(node - 1).expect("a node")
+    to_usize(node - 1)
 }
 
 pub(super) fn id(node: u64) -> NodeId {

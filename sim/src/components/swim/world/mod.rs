@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::machine::Machine;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{
     CallId, Config, Event, Input, Kind, Output, Start, State, Swim, Target, WallSeconds,
@@ -129,17 +130,13 @@ pub fn is_death(event: &Event) -> bool {
 /// Returns the ID of the member in a slot.
 #[must_use]
 pub fn id_of(member: usize) -> NodeId {
-    NodeId::new(wide(member) + 1).expect("one more than an index")
+    NodeId::new(to_u64(member) + 1).expect("one more than an index")
 }
 
 /// Returns the slot of a member.
 #[must_use]
 pub fn slot_of(id: NodeId) -> usize {
-    usize::try_from(id.value() - 1).expect("a slot")
-}
-
-fn wide(n: usize) -> u64 {
-    u64::try_from(n).expect("a small number")
+    to_usize(id.value() - 1)
 }
 
 /// Returns the original address of a slot. The member may have swapped it with another one.
@@ -258,7 +255,7 @@ impl World {
         let start = Start {
             wall: WallSeconds(WALL + seconds - slot.clock_behind),
             remembered: None,
-            seed: self.seed.child("member", wide(member) << 16 | u64::from(slot.boot)),
+            seed: self.seed.child("member", to_u64(member) << 16 | u64::from(slot.boot)),
         };
         let swim = Swim::start(config, start, self.now).expect("a sound configuration");
         slot.swim = Some(Box::new(swim));
@@ -548,7 +545,7 @@ impl World {
                 self.push(at, Happening::Input { member, input });
             }
             Output::Event(event) => {
-                self.mix(wide(member) << 8 ^ 0xee);
+                self.mix(to_u64(member) << 8 ^ 0xee);
                 if NARRATES.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
                 }
@@ -573,7 +570,7 @@ impl World {
 
     fn send(&mut self, member: usize, to: Target, bytes: Vec<u8>) {
         self.datagrams += 1;
-        self.mix(self.now.as_nanos() ^ wide(member) << 40 ^ wide(bytes.len()));
+        self.mix(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
         let other = self.path(member, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network.chance(self.setting.loss_ppm, 1_000_000);
         let latency = self.latency();
@@ -596,8 +593,8 @@ impl World {
         let mut bytes = bytes;
         if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
             // A malicious member can corrupt only its own messages, because of its certificate.
-            let at = self.network.below(wide(bytes.len()));
-            if let Some(byte) = bytes.get_mut(usize::try_from(at).expect("a place")) {
+            let at = self.network.below(to_u64(bytes.len()));
+            if let Some(byte) = bytes.get_mut(to_usize(at)) {
                 *byte ^= 1 << self.network.below(8);
                 self.has_forged = true;
             }

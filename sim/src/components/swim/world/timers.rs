@@ -80,6 +80,7 @@ impl Timers {
 
 #[cfg(test)]
 mod tests {
+    use rivven_cluster::primitives::to_usize;
     use std::collections::BTreeMap;
 
     use rivven_cluster::rng::Seed;
@@ -91,7 +92,7 @@ mod tests {
         let mut draws = Seed::new(1).stream("timers", 0);
         let (mut timers, mut model) = (Timers::default(), BTreeMap::new());
         for _ in 0..20_000 {
-            let member = usize::try_from(draws.below(60)).unwrap();
+            let member = to_usize(draws.below(60));
             if draws.chance(1, 4) {
                 timers.clear(member);
                 model.remove(&member);

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use clap::{ArgMatches, FromArgMatches as _};
+use rivven_cluster::primitives::{lock, to_usize};
 
 use super::arguments::{path, save};
 use crate::kit::protocol::{Protocol, Report, Scenario, Trace, inevitable, run};
 use crate::kit::report::{Caption, Picture, Verdict, html};
-use crate::kit::runtime::lock::lock;
 use crate::kit::search::inevitable::Question;
 use crate::kit::search::value;
 
@@ -33,7 +33,7 @@ pub(super) fn draw<P: Protocol>(
     given: &ArgMatches,
     program: &str,
 ) -> Result<bool, String> {
-    let events = usize::try_from(value::<u64>(given, "events")).unwrap_or(usize::MAX);
+    let events = to_usize(value::<u64>(given, "events"));
     let (report, picture) = picture_of(protocol, scenario, events);
     let picture = lock(&picture);
     let (all, out) = (picture.events(), value::<PathBuf>(given, "out"));

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::client::RecordPosition;
 use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::primitives::to_usize;
 use serde::{Deserialize, Serialize};
 
 use crate::output::Failure;
@@ -129,7 +130,7 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.
 fn overwrite(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
-    content.resize(content.len().max(usize::try_from(file.metadata()?.len()).unwrap_or_default()), b' ');
+    content.resize(content.len().max(to_usize(file.metadata()?.len())), b' ');
     file.write_all(&content)?;
     file.sync_data()
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rivven_cluster::client::Consumed;
 use rivven_cluster::id::Offset;
+use rivven_cluster::primitives::to_usize;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, write};
 use tokio::sync::oneshot;
@@ -60,7 +61,7 @@ impl Printer {
     /// Begins to print records. There must be at least one.
     pub fn begin(&mut self, partition: u32, mut records: Vec<Consumed>) {
         let (first, (done, result)) = (records[0].offset, oneshot::channel());
-        records.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+        records.truncate(to_usize(self.left));
         self.shared.written.store(first.value(), Ordering::Release);
         self.shared.stops.store(false, Ordering::Release);
         let _ = self.jobs.send((partition, records, done));

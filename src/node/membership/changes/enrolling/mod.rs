@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 use crate::cluster_state::enrollment::{
     Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin,
 };
@@ -38,7 +39,7 @@ const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the time for which this leader must not have heard a member that is to be retired.
 pub(super) fn silence() -> Duration {
-    Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(SILENCE_MILLIS)).unwrap_or(u64::MAX))
+    Duration::from_millis(to_u64(Knob::ReplacementMillis.or(SILENCE_MILLIS)))
 }
 
 /// Answers a member or an operator. `active` has the members that this leader has heard recently.
