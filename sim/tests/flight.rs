@@ -18,7 +18,7 @@ use rivven_cluster::driver::recorder::Settings;
 use rivven_cluster::driver::{
     Clock, DriverError, Owner, SegmentStorage, SystemFolder, TokioClock, open_or_quarantine,
 };
-use rivven_cluster::flight::{Flight, FlightError, Payloads, Step};
+use rivven_cluster::flight::{FlightError, Payloads, Step};
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::node::{Caller, Config, Input, Partitioning};

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// First port. All ports are below the range from which the system assigns free ports.
 const FIRST: u32 = 20_000;
-const COUNT: u32 = 12_000;
+/// Number of ports. As many ports above them are left for gossip.
+const COUNT: u32 = 6000;
 
 /// Returns a free address. It stays free while its node is stopped: no client and no other test of this process gets
 /// it.

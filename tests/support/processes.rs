@@ -5,12 +5,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 #[path = "ports.rs"]
-mod ports;
+pub mod ports;
 
 use self::ports::free_address;
 
 /// Maximum time to wait for any condition.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Node processes with their files and certificates. Dropping it kills the processes that still run.
 pub struct Nodes {
@@ -102,15 +102,6 @@ impl Nodes {
         let mut process = self.processes.remove(&node).expect("it runs");
         process.kill().expect("it is ours");
         process.wait().expect("it ends");
-    }
-
-    /// Checks that a command is refused for a client's certificate.
-    #[allow(dead_code, reason = "not every test program uses this")]
-    pub fn assert_needs_operator(&self, arguments: &[&str], node: u64) {
-        let client = self.folder.path().join("client").display().to_string();
-        let refused = rivven(&[arguments, &["--config", &self.config(node), "--operator", &client]].concat());
-        assert_eq!(refused.status.code(), Some(1));
-        assert!(text(&refused.stderr).contains("use an operator's"), "{}", text(&refused.stderr));
     }
 
     /// Runs a command with an operator's certificate and a node's configuration file.

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::flight::{Flight, Key, Payloads, Ring};
+use rivven_cluster::flight::{Key, Payloads, Ring};
 use rivven_cluster::rng::Seed;
 use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::faults::Fault;

@@ -1,6 +1,6 @@
-//! What the simulator finds, and what it promises about itself. One program, as its tests share two cores and little else;
-//! those in which real time passes, or that start the program, are apart.
+//! What the simulator finds, and what it promises about itself. `flight` is a separate program, because real time passes in it.
 
+mod cli;
 mod conformance;
 mod determinism;
 mod exhaustive;

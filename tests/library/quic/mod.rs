@@ -1,0 +1,21 @@
+//! Nodes in this process, over real QUIC on loopback and mostly on real files.
+
+mod admission;
+mod backlogs;
+mod broker;
+mod coordination;
+mod full_disk;
+mod groups;
+mod harness;
+mod loopback;
+mod membership;
+mod partition_manager;
+mod records;
+mod repair;
+mod seed_api;
+mod sessions;
+mod slow_machine;
+mod snapshots;
+mod state_machine;
+mod stranger;
+mod strangers;

@@ -1,0 +1,108 @@
+//! Sessions and long answers over real QUIC: commands are executed once, and answers that are too long are rejected.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{Caller, Limits};
+use rivven_cluster::quic::{Client, ClientError, NodeBuilder, RunningNode};
+use rivven_cluster::state_machine::{RestoreError, StateMachine};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::quic::harness::{Nodes, authority, issue};
+use crate::support::{self, node};
+
+const MIB: usize = 1024 * 1024;
+
+/// A state machine that counts how often each command was applied, and answers each with one mebibyte.
+#[derive(Default)]
+struct Counter(BTreeMap<Bytes, usize>);
+
+impl StateMachine for Counter {
+    fn apply(&mut self, _: LogIndex, command: &[u8]) -> Bytes {
+        *self.0.entry(Bytes::copy_from_slice(command)).or_default() += 1;
+        Bytes::from(vec![0; MIB])
+    }
+
+    /// Returns as many bytes as the number in the query, or the counts if the query is too short for a number.
+    fn query(&self, query: &[u8]) -> Bytes {
+        match query.first_chunk::<8>() {
+            Some(length) => Bytes::from(vec![0; usize::from_le_bytes(*length)]),
+            None => format!("{:?}", self.0.values().collect::<Vec<_>>()).into(),
+        }
+    }
+
+    fn snapshot(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
+        Ok(())
+    }
+}
+
+/// Starts a cluster of one node, and a client.
+fn start(limits: Limits) -> (Nodes, RunningNode, Client) {
+    let (nodes, authority) = (Nodes::new(1), authority());
+    let mut config = support::config(1, 1);
+    (config.address, config.limits) = (nodes.addresses[&1].clone(), limits);
+    let (bind, data_dir) = (nodes.address(1), nodes.folder.path().join("node-1"));
+    let credentials = issue(&authority, "test", Caller::Node(node(1)));
+    let launch = NodeBuilder::new(config, bind, data_dir, credentials);
+    let running = launch.start(Counter::default(), ()).expect("it starts");
+    let client = nodes.client(&issue(&authority, "test", Caller::Client));
+    (nodes, running, client)
+}
+
+/// The node accepts one proposal at a time and rejects the others, so their retries arrive in any order. Most of them
+/// arrive after later commands, whose answers are longer than what a session remembers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_overtaken_by_large_responses_is_still_applied_exactly_once() {
+    let (_nodes, _running, client) = start(Limits { proposals_max: 1, ..Limits::default() });
+    let session = client.open_session(Duration::from_secs(60)).await.expect("a leader of one");
+    let mut commands = JoinSet::new();
+    for number in 0..24_u8 {
+        let session = session.clone();
+        commands.spawn(async move { session.propose(Bytes::from(vec![number])).await });
+    }
+    while let Some(answered) = commands.join_next().await {
+        let committed = answered.expect("no panic").expect("the session lives, and the node is up");
+        assert_eq!(committed.answer.len(), MIB);
+    }
+    let counts = client.query("counts".into()).await.expect("a leader of one").answer;
+    assert_eq!(counts, format!("{:?}", [1; 24]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_session_expires_for_all_its_commands() {
+    let (_nodes, _running, client) = start(Limits::default());
+    let session = client.open_session(Duration::from_secs(1)).await.expect("a leader of one");
+    session.propose("a".into()).await.expect("the session lives");
+    sleep(Duration::from_millis(1500)).await;
+    client.propose("b".into()).await.expect("a leader of one");
+    for command in ["c", "d"] {
+        assert_eq!(session.propose(command.into()).await, Err(ClientError::SessionExpired));
+    }
+    let counts = client.query("counts".into()).await.expect("a leader of one").answer;
+    assert_eq!(counts, "[1, 1]", "neither c nor d");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_response_fails_immediately_with_its_length_and_the_limit() {
+    let (_nodes, _running, client) = start(Limits::default());
+    let ask = async |length: usize| client.query(Bytes::copy_from_slice(&length.to_le_bytes())).await;
+    assert_eq!(ask(15 * MIB).await.expect("a leader of one").answer.len(), 15 * MIB);
+    let began = Instant::now();
+    // The second answer is longer than the memory limit for all clients together.
+    for (length, expected) in [(17 * MIB, 17 << 20), (300 * MIB, 300 << 20)] {
+        let refused = ask(length).await.expect_err("it is too long");
+        let ClientError::AnswerTooLarge { length: found, limit } = refused else { panic!("{refused}") };
+        assert_eq!((found, limit), (expected, 16 << 20));
+    }
+    assert!(began.elapsed() < Duration::from_secs(5), "it was asked again and again");
+    let too_long = client.query(Bytes::from(vec![0; 5 * MIB])).await.expect_err("no node takes it");
+    assert!(matches!(too_long, ClientError::Rejected(_)), "{too_long}");
+    ask(1).await.expect("and it goes on");
+}

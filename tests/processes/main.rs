@@ -1,0 +1,26 @@
+//! Tests that run the binary and the examples as real processes.
+//!
+//! They are not part of `library`, because a new child process briefly holds the file locks and sockets of its parent.
+#![cfg(all(feature = "cli", unix))]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the tests use real files and time")]
+#![expect(clippy::unwrap_used, reason = "a test fails on anything unexpected")]
+
+mod demo;
+mod examples;
+mod founding;
+#[cfg(target_os = "linux")]
+mod hosts;
+mod kv_cli;
+mod lock_holders;
+mod members_cli;
+mod partitions_cli;
+mod partitions_load;
+mod service;
+#[cfg(target_os = "linux")]
+mod signals;
+#[cfg(target_os = "linux")]
+mod supervision;
+#[path = "../support/processes.rs"]
+mod support;
+mod swim;
+mod waiting;

@@ -1,0 +1,127 @@
+//! Positions in a file and in a group, while the topic is extended, salvaged and restored, and created again.
+
+use std::fs;
+use std::ops::Range;
+
+use crate::partitions_cli::{active, fed};
+use crate::support::{Nodes, rivven, text};
+
+fn produce(nodes: &Nodes, numbers: Range<u32>) {
+    let lines: String = numbers.map(|number| format!("record {number}\n")).collect();
+    fed(&["produce", "orders", "--config", &nodes.config(1)], &lines);
+}
+
+fn consume(nodes: &Nodes, options: &[&str]) -> Vec<u32> {
+    let printed = nodes.shown(&[&["consume", "orders"], options].concat(), 1);
+    let mut numbers: Vec<u32> = printed.lines().map(|line| line[7..].parse().expect("a number")).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
+/// Damages the write with record 12, and starts again from what is left before it.
+fn salvage(nodes: &mut Nodes) {
+    nodes.kill(1);
+    let (segment, backup) =
+        (nodes.data(1).join("log-0000000000000001"), format!("{}.backup", nodes.config(1)));
+    let mut bytes = fs::read(&segment).expect("a segment");
+    let at = bytes.windows(9).position(|found| found == b"record 12").expect("it is written");
+    bytes[at..at + 9].fill(0);
+    fs::write(segment, bytes).expect("it is ours");
+    assert_eq!(nodes.shown(&["salvage", "--topic", "orders"], 1).lines().count(), 14);
+    let listed = nodes.shown(&["salvage", "--out", &backup], 1);
+    assert!(listed.contains("orders/0: 14 records are left; offsets 12 to 12 are lost"), "{listed}");
+    fs::remove_dir_all(nodes.data(1)).expect("it is ours");
+    nodes.shown(&["restore", "--from", &backup, "--unsafe", "--yes"], 1);
+    nodes.run(1);
+}
+
+#[test]
+fn no_record_is_skipped_whatever_happens_to_the_topic() {
+    let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+    nodes.configure(1, &[]);
+    nodes.run(1);
+    nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "1", "--keep-seconds", "7d"], 1);
+    produce(&nodes, 0..10);
+    // As earlier versions write it.
+    let file = format!("{}.position", nodes.config(1));
+    fs::write(&file, r#"{"topic":"orders","partitions":{"0":10}}"#).expect("it is ours");
+    let both = [["--position", &file, "--from", "latest"], ["--group", "billing", "--from", "latest"]];
+    let both_print = |nodes: &Nodes, numbers: Range<u32>| {
+        both.iter().for_each(|options| {
+            assert_eq!(consume(nodes, options), Vec::from_iter(numbers.clone()), "{options:?}")
+        });
+    };
+    both_print(&nodes, 10..10);
+    [10..12, 12..13, 13..15].into_iter().for_each(|numbers| produce(&nodes, numbers));
+    nodes.until(&["group", "describe", "billing", "orders"], 1, |group| group["partitions"][0]["lag"] == 5);
+    both_print(&nodes, 10..15);
+
+    salvage(&mut nodes);
+    produce(&nodes, 100..110);
+    let stopped = rivven(&[
+        "consume",
+        "orders",
+        "--position",
+        &file,
+        "--on-difference",
+        "stop",
+        "--config",
+        &nodes.config(1),
+    ]);
+    assert!(!stopped.status.success() && text(&stopped.stderr).contains("from offset 12 on"), "{stopped:?}");
+    both_print(&nodes, 100..110);
+
+    nodes.shown(&["topic", "extend", "orders", "--by", "2"], 1);
+    produce(&nodes, 200..210);
+    both_print(&nodes, 200..210);
+
+    nodes.shown(&["topic", "delete", "orders"], 1);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
+    produce(&nodes, 300..350);
+    both_print(&nodes, 300..350);
+
+    nodes.shown(&["group", "reset", "billing", "orders", "--to", "48"], 1);
+    assert_eq!(consume(&nodes, &both[1]), [348, 349]);
+    assert!(nodes.shown(&["group", "list"], 1).contains("billing"));
+    nodes.shown(&["group", "delete", "billing", "orders"], 1);
+    assert_eq!(nodes.shown(&["group", "list", "--json"], 1).trim(), "[]");
+}
+
+#[test]
+fn count_stops_at_a_stored_position_that_no_other_cluster_accepts() {
+    let start = || {
+        let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+        nodes.configure(1, &[]);
+        nodes.run(1);
+        nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
+        nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
+        produce(&nodes, 0..10);
+        nodes
+    };
+    let (nodes, other) = (start(), start());
+    let [target, link] = ["target", "link"].map(|name| format!("{}.{name}", nodes.config(1)));
+    fs::write(&target, "").expect("it is ours");
+    std::os::unix::fs::symlink(&target, &link).expect("it is ours");
+    for source in [["--position", &link], ["--group", "billing"]] {
+        assert_eq!(consume(&nodes, &[&source[..], &["--count", "3"]].concat()), [0, 1, 2]);
+        assert_eq!(consume(&nodes, &[&source[..], &["--count", "2"]].concat()), [3, 4]);
+    }
+    assert!(fs::symlink_metadata(&link).expect("it is there").is_symlink());
+
+    let missing = format!("{target}.missing/position");
+    for (file, cause) in [(&target, "another cluster"), (&missing, "cannot store a position")] {
+        let config = other.config(1);
+        let failed = rivven(&[
+            "consume",
+            "orders",
+            "--position",
+            file,
+            "--on-difference",
+            "stop",
+            "--config",
+            &config,
+        ]);
+        assert!(failed.stdout.is_empty() && text(&failed.stderr).contains(cause), "{failed:?}");
+    }
+}

@@ -1,0 +1,128 @@
+//! A cluster of which only one node or one backup is left: it serves the remaining data, and grows again.
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::partitions_cli::{PARTITIONING, active, fed};
+use crate::support::{Nodes, rivven, text};
+
+const LINES: &str = "tea\ncoffee\nwater\nmilk\n";
+
+impl Nodes {
+    /// Stops a node as a service manager does.
+    fn stop(&mut self, node: u64) {
+        let mut process = self.processes.remove(&node).expect("it runs");
+        let told = Command::new("kill").args(["-TERM", &process.id().to_string()]).status();
+        assert!(told.expect("there is a kill").success());
+        assert!(process.wait().expect("it ends").success());
+    }
+
+    /// Creates a topic, and waits until its replicas are in sync.
+    fn create(&self, name: &str, replicas: &str) {
+        self.shown(&["topic", "create", name, "--partitions", "3", "--replicas", replicas], 1);
+        let wanted = 3 * replicas.parse::<usize>().expect("a number");
+        self.until(&["topic", "describe", name], 1, |topic| in_sync(topic) == wanted);
+    }
+
+    /// Waits until each partition has a leader, and returns the number of lines that can be read.
+    fn consumed(&self, topic: &str, by: u64) -> usize {
+        self.until(&["topic", "describe", topic], by, |topic| leaderless(topic) == Some(0));
+        self.shown(&["consume", topic], by).lines().count()
+    }
+
+    fn offline_by(&self, arguments: &[&str], node: u64) -> String {
+        let done = rivven(&[arguments, &["--config", &self.config(node)]].concat());
+        assert!(done.status.success(), "{arguments:?}: {}", text(&done.stderr));
+        text(&done.stdout)
+    }
+}
+
+fn partitions(topic: &Value) -> Vec<Value> {
+    topic["partitions"].as_array().cloned().unwrap_or_default()
+}
+
+fn in_sync(topic: &Value) -> usize {
+    partitions(topic).iter().filter_map(|partition| partition["in_sync"].as_array()).map(Vec::len).sum()
+}
+
+/// Returns the number of partitions without a leader, or `None` if the topic is not described yet.
+fn leaderless(topic: &Value) -> Option<usize> {
+    let partitions = partitions(topic);
+    let without = partitions.iter().filter(|partition| partition["leader"].is_null()).count();
+    (!partitions.is_empty()).then_some(without)
+}
+
+/// By default, two of three replicas have to be in sync, but only one is left.
+#[test]
+fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() {
+    let mut nodes = Nodes::start(PARTITIONING);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    nodes.create("orders", "3");
+    nodes.create("scattered", "1");
+    fed(&["produce", "orders", "--config", &nodes.config(1)], LINES);
+    (1..=3).for_each(|node| nodes.kill(node));
+
+    let told = nodes.offline_by(&["recover", "--unsafe", "--yes"], 3);
+    assert!(told.contains("4 complete, 0 incomplete, 2 missing"), "{told}");
+    nodes.run(3);
+    assert_eq!(nodes.consumed("orders", 3), 4);
+    fed(&["produce", "orders", "--config", &nodes.config(3)], LINES);
+    nodes.until(&["node", "list"], 3, |listed| listed.as_array().is_some_and(|listed| listed.len() == 1));
+    let raised = nodes.operate(&["node", "features", "--raise"], 3);
+    assert!(raised.status.success(), "nobody who is gone is waited for: {}", text(&raised.stderr));
+
+    // Two partitions had their only replica on other nodes.
+    nodes.until(&["topic", "describe", "scattered"], 3, |topic| leaderless(topic) == Some(2));
+    let elect = ["topic", "elect", "scattered", "--unsafe", "--yes"];
+    nodes.assert_needs_operator(&elect, 3);
+    let elected = nodes.operate(&elect, 3);
+    assert_eq!(text(&elected.stdout).matches("LOST").count(), 2, "{}", text(&elected.stdout));
+    assert!(elected.status.success(), "{}", text(&elected.stderr));
+    fed(&["produce", "scattered", "--config", &nodes.config(3)], LINES);
+    assert_eq!(nodes.consumed("scattered", 3), 4);
+
+    nodes.configure(4, &[3]);
+    nodes.run(4);
+    nodes.until(&["node", "list"], 3, |listed| active(listed) == [3, 4]);
+    let started = nodes.operate(&["plan", "start"], 3);
+    assert!(started.status.success(), "{}", text(&started.stderr));
+    nodes.until(&["topic", "describe", "orders"], 4, |topic| in_sync(topic) == 6);
+    assert_eq!(nodes.consumed("orders", 4), 8);
+}
+
+/// A node that shut down in order has left all in-sync sets before. Its data is served all the same.
+#[test]
+fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {
+    let mut nodes = Nodes::start(PARTITIONING);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    for _ in 0..2 {
+        nodes.stop(2);
+        nodes.run(2);
+        nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    }
+    nodes.create("orders", "3");
+    fed(&["produce", "orders", "--config", &nodes.config(1)], LINES);
+    nodes.until(&["topic", "describe", "orders"], 1, |topic| {
+        let offsets = topic["offsets"].as_array().cloned().unwrap_or_default();
+        offsets.iter().filter_map(|extent| extent["high_watermark"].as_u64()).sum::<u64>() == 4
+    });
+    if nodes.until(&["status"], 1, |status| status["raft"]["leader"].is_u64())["raft"]["leader"] == 2 {
+        nodes.operate(&["transfer", "--to", "1"], 1);
+    }
+    nodes.stop(2);
+    let file = nodes.folder.path().join("node-2.backup").display().to_string();
+    nodes.offline_by(&["backup", "--out", &file], 2);
+    nodes.kill(1);
+    nodes.kill(3);
+    // The backup is restored twice. The second time, the node must not mistake the processes of the first time for
+    // its own.
+    for _ in 0..2 {
+        std::fs::remove_dir_all(nodes.folder.path().join("data-2")).expect("it is ours");
+        nodes.offline_by(&["restore", "--from", &file, "--unsafe", "--yes"], 2);
+        nodes.run(2);
+        assert_eq!(nodes.consumed("orders", 2), 4);
+        fed(&["produce", "orders", "--config", &nodes.config(2)], LINES);
+        assert_eq!(nodes.consumed("orders", 2), 8);
+        nodes.kill(2);
+    }
+}

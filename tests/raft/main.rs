@@ -1,9 +1,0 @@
-//! The Raft state machine alone, driven step by step.
-
-mod backlog;
-mod guards;
-mod membership;
-mod paper;
-mod reads;
-#[path = "../support/mod.rs"]
-mod support;
