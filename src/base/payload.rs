@@ -140,7 +140,7 @@ mod tests {
     use crate::base::codec;
 
     #[derive(Deserialize, Serialize)]
-    struct Said {
+    struct CommandPayload {
         #[serde(serialize_with = "plain")]
         command: Bytes,
     }
@@ -170,11 +170,11 @@ mod tests {
 
     #[test]
     fn redaction_applies_only_within_its_scope_and_is_reset_by_a_panic() {
-        let said = Said { command: Bytes::from_static(b"secret") };
+        let said = CommandPayload { command: Bytes::from_static(b"secret") };
         let bare = codec::encode(&said.command);
         assert_eq!(codec::encode(&said), bare, "nothing else is written than without the declaration");
         let stars = disguised(Arc::new(Stars), || codec::encode(&said));
-        assert_eq!(codec::decode::<Said>(&stars).unwrap().command, b"******"[..]);
+        assert_eq!(codec::decode::<CommandPayload>(&stars).unwrap().command, b"******"[..]);
         let panicked = std::panic::catch_unwind(|| disguised(Arc::new(Stars), || panic!("a bug")));
         assert!(panicked.is_err());
         assert_eq!(codec::encode(&said), bare);

@@ -51,7 +51,7 @@ struct Token {
 
 /// A joining node that has proved possession of a token and of its own private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Newcomer {
+pub(crate) struct JoiningNode {
     pub(crate) token: PublicKey,
     pub(crate) key: PublicKey,
     pub(crate) address: PeerName,
@@ -61,7 +61,7 @@ pub(crate) struct Newcomer {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Admission {
-    pub(crate) newcomer: Newcomer,
+    pub(crate) newcomer: JoiningNode,
     pub(crate) authority: AuthorityHash,
     pub(crate) certificate: Option<Vec<u8>>,
     expires: Duration,
@@ -78,31 +78,31 @@ pub(crate) enum Change {
     },
     /// Revokes the token with this ID.
     Revoke(String),
-    Admit(NodeId, Newcomer),
+    Admit(NodeId, JoiningNode),
     Certify(NodeId, Vec<u8>),
     Close(NodeId),
     /// Records the time, so that no restart prolongs a token.
     Tick,
     /// Corrects an admission, and keeps it open for another day. Needs feature level 5.
-    Amend(NodeId, Newcomer),
+    Amend(NodeId, JoiningNode),
 }
 
-/// A request to the leader. The caller repeats it while the answer is [`Answer::Pending`].
+/// A request to the leader. The caller repeats it while the answer is [`EnrollmentResponse::Pending`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Order {
+pub(crate) enum EnrollmentRequest {
     Change(Change),
-    Admit(Newcomer),
+    Admit(JoiningNode),
     Tokens,
     /// Asks any node for the admissions without a certificate.
     Uncertified,
     /// Asks the node of the same process whether the token is valid, and which member the joining node would replace.
-    Preview(Newcomer),
-    /// Like `Admit`, with the token's signature of [`Newcomer::statement`]. Follows [`Answer::NeedsProof`].
-    AdmitProved(Newcomer, Vec<u8>),
+    Preview(JoiningNode),
+    /// Like `Admit`, with the token's signature of [`JoiningNode::statement`]. Follows [`EnrollmentResponse::NeedsProof`].
+    AdmitProved(JoiningNode, Vec<u8>),
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Answer {
+pub(crate) enum EnrollmentResponse {
     Pending,
     Done,
     Refused(JoinRefusal),
@@ -110,14 +110,14 @@ pub(crate) enum Answer {
     Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
-    Preview(Option<Former>),
+    Preview(Option<ReplacedMember>),
     /// The leader does not take a member's word that the newcomer has the token. Needs feature level 5.
     NeedsProof,
 }
 
 /// A member that a joining node would replace, with the properties that it inherits.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Former {
+pub(crate) struct ReplacedMember {
     pub(crate) node: NodeId,
     pub(crate) votes: bool,
     pub(crate) rack: Option<String>,
@@ -240,7 +240,7 @@ impl Token {
     }
 }
 
-impl Newcomer {
+impl JoiningNode {
     /// Returns what the joining node signs with the token. The signature admits no other key, address or predecessor.
     #[cfg(feature = "quic-core")]
     pub(crate) fn statement(&self) -> Vec<u8> {
@@ -357,7 +357,7 @@ impl Enrollment {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
 
-    pub(crate) fn admission_of(&self, newcomer: &Newcomer) -> Option<(&NodeId, &Admission)> {
+    pub(crate) fn admission_of(&self, newcomer: &JoiningNode) -> Option<(&NodeId, &Admission)> {
         self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
     }
 

@@ -15,7 +15,7 @@ use super::http::Port;
 use super::prepare::prepare;
 use super::{Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
-use crate::cluster_state::enrollment::{Answer, JoinRefusal};
+use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Reply, Request, extension};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
@@ -313,12 +313,12 @@ async fn remember_members(node: Handle, file: NodeFile) {
 async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
         let answer = if let Reply::Answer { answer, .. } = reply { extension::decode(&answer) } else { None };
-        if answer == Some(Answer::Refused(JoinRefusal::FeatureLevel)) {
+        if answer == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
             // An earlier process of this new cluster has ended before it could raise the level.
             let raise = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
             node.request(Caller::Operator, Request::metadata(raise)).await;
         }
-        if answer == Some(Answer::Done) {
+        if answer == Some(EnrollmentResponse::Done) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
                 tracing::error!(
                     "cannot remove {FIRST_TOKEN}; delete it, or a restart may revive the first token: {error}"

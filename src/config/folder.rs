@@ -14,7 +14,7 @@ use super::data::{DataState, has_store};
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
-use crate::cluster_state::enrollment::{Change, Order};
+use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::driver::{Folder as _, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::extension::{self, NodeRequest};
@@ -212,7 +212,10 @@ impl NodeFolder {
             let (key, authority) = (token.public_key(), token.authority);
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
-            self.write(FIRST_TOKEN, extension::encode(&NodeRequest::Enroll(Order::Change(create))))?;
+            self.write(
+                FIRST_TOKEN,
+                extension::encode(&NodeRequest::Enroll(EnrollmentRequest::Change(create))),
+            )?;
             self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
             self.complete(&lock, &text, &data).map(|()| token)
         };

@@ -474,7 +474,7 @@ fn set_aside(data: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
     super::folder::sync(data).map(|()| Some(aside))
 }
 
-fn remove_if_present(path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -18,13 +18,13 @@ macro_rules! keys {
         /// Keys of the section.
         #[derive(Default, Deserialize)]
         #[serde(deny_unknown_fields)]
-        pub(super) struct Given {
+        pub(super) struct Section {
             $($connection: Option<Spanned<u64>>,)*
             frame_timeout_ms: Option<Spanned<u64>>,
             $($request: Option<Spanned<u64>>,)*
         }
 
-        fn read_connections(given: &Given, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
+        fn read_connections(given: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
             let millis = saturating_u64(default.frame_timeout.as_millis());
             Ok(ConnectionLimits {
                 $($connection: number(stringify!($connection), &given.$connection, default.$connection)?,)*
@@ -32,7 +32,7 @@ macro_rules! keys {
             })
         }
 
-        fn read_requests(given: &Given, default: Limits) -> Result<Limits, ConfigError> {
+        fn read_requests(given: &Section, default: Limits) -> Result<Limits, ConfigError> {
             Ok(Limits { $($request: number(stringify!($request), &given.$request, default.$request)?,)* ..default })
         }
 
@@ -59,7 +59,7 @@ pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, Co
 }
 
 /// Returns the limits on connections.
-pub(super) fn of_connections(given: &Given, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
+pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
     let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;
     let (all, clients) = (limits.connections_max, limits.client_connections_max);
     match &given.client_connections_max {
@@ -82,7 +82,7 @@ pub(super) fn of_connections(given: &Given, memory: MemoryBudget) -> Result<Conn
 }
 
 /// Returns `limits` with the limits on requests from the file.
-pub(super) fn of_requests(given: &Given, limits: Limits) -> Result<Limits, ConfigError> {
+pub(super) fn of_requests(given: &Section, limits: Limits) -> Result<Limits, ConfigError> {
     let limits = read_requests(given, limits)?;
     if let (Some(line), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX) {
         let problem = format!("a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes");

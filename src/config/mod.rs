@@ -183,13 +183,13 @@ struct Cluster {
     #[serde(default, deserialize_with = "section")]
     raft: Raft,
     #[serde(default, deserialize_with = "section")]
-    limits: limits::Given,
+    limits: limits::Section,
     #[serde(default, deserialize_with = "optional_section")]
     gossip: Option<Gossip>,
     #[serde(default, deserialize_with = "optional_section")]
-    partitioning: Option<partitioning::Given>,
+    partitioning: Option<partitioning::Section>,
     #[serde(default, deserialize_with = "section")]
-    recorder: recorder::Given,
+    recorder: recorder::Section,
 }
 
 #[derive(Default, Deserialize)]

@@ -29,7 +29,7 @@ pub struct PartitioningSettings {
 /// Keys of the section.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Given {
+pub(super) struct Section {
     virtual_nodes: Option<Spanned<u64>>,
     replication_factor: Option<Spanned<u64>>,
     min_in_sync: Option<Spanned<u64>>,
@@ -51,7 +51,7 @@ const VIRTUAL_NODES: u32 = 128;
 const REPLICATION_FACTOR: u16 = 3;
 
 pub(super) fn read(
-    given: &Given,
+    given: &Section,
     rack: Option<&str>,
     memory: MemoryBudget,
 ) -> Result<PartitioningSettings, ConfigError> {
@@ -85,7 +85,7 @@ pub(super) fn scrub_rate(text: &str) -> Option<u64> {
     super::read(text).ok()?.cluster.partitioning?.scrub_bytes_per_s
 }
 
-fn replicas(given: &Given) -> Result<replicas::Settings, ConfigError> {
+fn replicas(given: &Section) -> Result<replicas::Settings, ConfigError> {
     let default = replicas::Settings::default();
     let millis = |key: &str, given: &Option<Spanned<u64>>, default: Duration| {
         let given: Option<u64> = number(key, given.as_ref())?;
@@ -97,7 +97,7 @@ fn replicas(given: &Given) -> Result<replicas::Settings, ConfigError> {
     Ok(replicas::Settings { replica, wait_max, ..default })
 }
 
-fn settings(given: &Given) -> Result<Settings, ConfigError> {
+fn settings(given: &Section) -> Result<Settings, ConfigError> {
     let default = Settings::default();
     let millis = |given: &Option<Spanned<u64>>, default: Duration| {
         given.as_ref().map_or(default, |given| Duration::from_millis(given.value))

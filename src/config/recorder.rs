@@ -23,14 +23,14 @@ pub struct RecorderSettings {
 /// Keys of the section.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Given {
+pub(super) struct Section {
     enabled: Option<bool>,
     memory_bytes: Option<Spanned<u64>>,
     payloads: Option<Payloads>,
 }
 
 /// Returns the settings, or `None` if the recorder is disabled.
-pub(super) fn read(given: &Given, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
+pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
     let bytes = match &given.memory_bytes {
         None => memory.recorder_bytes(),
         Some(line) if line.value < BYTES_LEAST => {

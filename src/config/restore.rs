@@ -5,11 +5,12 @@
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
 use super::folder::{FILE, FolderError, NodeFolder, sync};
+use super::joining::remove_if_present;
 use super::offline::OfflineError;
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
@@ -186,9 +187,4 @@ impl NodeFolder {
         }
         Ok(())
     }
-}
-
-fn remove_if_present(path: &Path) -> io::Result<()> {
-    fs::remove_file(path)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -286,9 +286,9 @@ fn guide_lists_exactly_the_keys_of_the_parser() {
         ("tls", keys_of::<paths::Tls>()),
         ("raft", keys_of::<Raft>()),
         ("gossip", keys_of::<Gossip>()),
-        ("partitioning", keys_of::<partitioning::Given>()),
-        ("limits", keys_of::<limits::Given>()),
-        ("recorder", keys_of::<recorder::Given>()),
+        ("partitioning", keys_of::<partitioning::Section>()),
+        ("limits", keys_of::<limits::Section>()),
+        ("recorder", keys_of::<recorder::Section>()),
     ] {
         assert!(accepted.remove(section), "{section} is a section");
         accepted.extend(keys.iter().map(|key| format!("{section}.{key}")));

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::executor::{ExecutorThread, in_context};
 use super::pool::Pool;
-use super::storage_thread::{Completion, Order, StorageThread};
+use super::storage_thread::{Completion, StorageCommand, StorageThread};
 use crate::application::state_machine::Frozen;
 use crate::base::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
@@ -163,7 +163,7 @@ impl ThreadDisk {
         Ok(())
     }
 
-    fn order(&self, order: Order) {
+    fn order(&self, order: StorageCommand) {
         // If the thread has ended, `completed` reports it.
         if let Some(orders) = &self.orders {
             orders.order(order);
@@ -201,7 +201,7 @@ fn lost(reason: &str) -> Completion {
 impl Disk for ThreadDisk {
     fn submit(&mut self, batch: WriteBatch) {
         self.in_flight = Some(batch.id);
-        self.order(Order::Write(batch));
+        self.order(StorageCommand::Write(batch));
     }
 
     fn submit_while_idle(&mut self, batch: WriteBatch) {
@@ -212,7 +212,7 @@ impl Disk for ThreadDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        self.order(Order::Read(id, read));
+        self.order(StorageCommand::Read(id, read));
     }
 
     fn save(&mut self, snapshot: Snapshot) {
@@ -222,7 +222,7 @@ impl Disk for ThreadDisk {
                     let _ = self.outbox.send(lost("it has ended"));
                 }
             }
-            None => self.order(Order::Save(snapshot)),
+            None => self.order(StorageCommand::Save(snapshot)),
         }
     }
 
@@ -251,7 +251,7 @@ impl Disk for ThreadDisk {
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
         let (outbox, result) = oneshot::channel();
-        self.order(Order::Upkeep(task, outbox));
+        self.order(StorageCommand::Upkeep(task, outbox));
         Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
     }
 
@@ -260,13 +260,13 @@ impl Disk for ThreadDisk {
         if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
             let (result, room) = oneshot::channel();
             self.room = Some(room);
-            self.order(Order::CheckRoom(result));
+            self.order(StorageCommand::CheckRoom(result));
         }
         last == Some(Ok(true))
     }
 
     fn verify_at_next_start(&mut self) {
-        self.order(Order::VerifyAtNextStart);
+        self.order(StorageCommand::VerifyAtNextStart);
     }
 
     async fn completed(&mut self) -> Completion {

@@ -77,28 +77,28 @@ pub enum RecorderError {
 }
 
 /// Sender for the result of a requested flight.
-type Waiting = oneshot::Sender<Result<Written, RecorderError>>;
+type FlightSender = oneshot::Sender<Result<Written, RecorderError>>;
 
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
-    wanted: Arc<Wanted>,
+    wanted: Arc<FlightRequests>,
     node: Handle,
 }
 
 #[derive(Default)]
-struct Wanted {
+struct FlightRequests {
     /// Whether `by` has requests. It is checked after each drain, so that the list is locked only when necessary.
     is_wanted: AtomicBool,
-    by: Mutex<Vec<Waiting>>,
+    by: Mutex<Vec<FlightSender>>,
     /// Whether a flight is being written. There is only one at a time.
     is_writing: AtomicBool,
     /// Whether the recorder has ended.
     is_over: AtomicBool,
 }
 
-impl Wanted {
-    fn list(&self) -> MutexGuard<'_, Vec<Waiting>> {
+impl FlightRequests {
+    fn list(&self) -> MutexGuard<'_, Vec<FlightSender>> {
         lock(&self.by)
     }
 }
@@ -126,7 +126,7 @@ impl Trigger {
 pub struct Recorder {
     ring: Ring,
     settings: Settings,
-    wanted: Arc<Wanted>,
+    wanted: Arc<FlightRequests>,
     alarm: Option<String>,
     alarmed_at: Option<Instant>,
 }
@@ -138,7 +138,7 @@ impl Recorder {
     /// key.
     #[must_use]
     pub fn new(settings: Settings, node: Handle, key: Key) -> (Recorder, Trigger) {
-        let wanted = Arc::<Wanted>::default();
+        let wanted = Arc::<FlightRequests>::default();
         let trigger = Trigger { wanted: Arc::clone(&wanted), node };
         let ring = Ring::new(settings.bytes, settings.payloads, key);
         (Recorder { ring, settings, wanted, alarm: None, alarmed_at: None }, trigger)
@@ -151,7 +151,7 @@ impl Recorder {
     }
 
     /// Takes the requests for a flight, and its reason. Usually there are none.
-    fn take_wanted(&mut self) -> Option<(Reason, Vec<Waiting>)> {
+    fn take_wanted(&mut self) -> Option<(Reason, Vec<FlightSender>)> {
         if self.wanted.is_writing.load(Ordering::Acquire) {
             return None;
         }
@@ -166,7 +166,12 @@ impl Recorder {
     }
 
     /// Writes the recorded steps to a file on a separate thread.
-    fn write_in_background<S: StateMachine>(&mut self, reason: Reason, by: Vec<Waiting>, node: &Node<S>) {
+    fn write_in_background<S: StateMachine>(
+        &mut self,
+        reason: Reason,
+        by: Vec<FlightSender>,
+        node: &Node<S>,
+    ) {
         let (settings, wanted) = (self.settings.clone(), Arc::clone(&self.wanted));
         wanted.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);

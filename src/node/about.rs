@@ -2,7 +2,7 @@
 
 use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::{answer_enrollment, pending_joins};
-use super::requests::replies::Question;
+use super::requests::replies::ReadRequest;
 use super::{Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
 use crate::application::access::Sender;
 use crate::application::state_machine::{RulesInForce, StateMachine};
@@ -62,7 +62,7 @@ impl<S: StateMachine> Node<S> {
                 self.cx.reject(Rejection::NotFormed)
             }
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
-            Some(NodeRequest::Policy) => return self.handle_query(id, Question::Policy),
+            Some(NodeRequest::Policy) => return self.handle_query(id, ReadRequest::Policy),
             Some(NodeRequest::ChangePolicy(change)) => return self.change_policy(id, sender, change),
             Some(NodeRequest::Export(key, request)) => {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);

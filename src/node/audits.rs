@@ -26,7 +26,7 @@ use crate::application::state_machine::stored::RowHasher;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{Note, TIMERS};
+use crate::cluster_state::session::{ControlEntry, TIMERS};
 use crate::raft;
 
 /// Shortest time between two audits.
@@ -171,7 +171,7 @@ impl Part for Audits {
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.deadline(cx).is_some_and(|due| due <= cx.now) {
             (self.began, self.is_wanted) = (Some(cx.now), false);
-            cx.handle_raft(raft::Input::Note(Note::Audit.seal(cx.cluster_time())));
+            cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
         }
     }
 }

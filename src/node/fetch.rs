@@ -72,7 +72,7 @@ struct Transfer {
     #[serde(serialize_with = "payload::part")]
     request: Bytes,
     /// The answer to it, until a job stores it.
-    piece: Option<Piece>,
+    piece: Option<StateChunk>,
     /// Time at which the request is sent, unless it is answered. Then the time at which it was first sent.
     sends_at: Option<Instant>,
     sent_at: Instant,
@@ -83,7 +83,7 @@ struct Transfer {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Piece(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
+struct StateChunk(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
 
 impl Fetch {
     /// Returns why the node is fetching its state, and the bytes that it has received.
@@ -118,7 +118,7 @@ impl Fetch {
         Upkeep {
             checkpoint: self.checkpoint,
             checks: checks.then(|| cx.last_index()),
-            piece: piece.map(|Piece(source, bytes)| (source, bytes)),
+            piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
         }
     }
 
@@ -201,7 +201,7 @@ impl Fetch {
             (self.number, transfer.sends_at) = (self.number + 1, Some(cx.now));
             return;
         }
-        (transfer.piece, transfer.sends_at, self.tends_at) = (Some(Piece(from, piece)), None, cx.now);
+        (transfer.piece, transfer.sends_at, self.tends_at) = (Some(StateChunk(from, piece)), None, cx.now);
     }
 
     /// Begins the job that reads a piece for a member, unless one is running.

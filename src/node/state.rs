@@ -29,7 +29,7 @@ use super::requests::metadata_cache::MetadataCache;
 use super::requests::metadata_watch::MetadataWatchers;
 use super::requests::proposals::Proposals;
 use super::requests::reads::Reads;
-use super::rules::Programs;
+use super::rules::BinaryVersions;
 use super::snapshots::Snapshots;
 use super::snapshots::transfer::Transfers;
 use crate::application::state_machine::Rules;
@@ -54,7 +54,7 @@ pub(super) struct State {
     pub(super) watchers: MetadataWatchers,
     pub(super) lease_timer: LeaseTimer,
     pub(super) registrations: Registrations,
-    pub(super) programs: Programs,
+    pub(super) programs: BinaryVersions,
     pub(super) comparison: Comparison,
     pub(super) audits: Audits,
     pub(super) executor: Executor,
@@ -95,7 +95,7 @@ impl State {
         State {
             time_keeper: TimeKeeper::start(now),
             lease_timer: LeaseTimer::start(&rules),
-            programs: Programs::start(rules),
+            programs: BinaryVersions::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(config, logs, now),

@@ -13,6 +13,8 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::formation::VoterSet;
+use crate::node::tests::cluster::Cluster;
+use crate::node::{Config, Node, Partitioning};
 use crate::raft::{self, BIRTH, Body, HardState, Message as RaftMessage, Role, Snapshot, Timing, Verdict};
 use bytes::Bytes;
 
@@ -618,4 +620,16 @@ fn a_snapshot_does_not_replace_the_state_if_its_leader_is_lost_while_it_is_saved
     node.handle(node.cx.now, Input::SnapshotSaved);
     settle(&mut node);
     assert_eq!((value_of_k(&node), node.cx.applied), (before, BIRTH.index));
+}
+
+/// Node 2 has everything that the leader has.
+pub(super) fn catch_up(node: &mut Node<KeyValue>) {
+    let last = node.indexes().unwrap().last;
+    hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
+    settle(node);
+}
+
+pub(super) fn start_with_replicas(cluster: &mut Cluster<KeyValue>, node: u64) {
+    let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
+    cluster.start_with(config, KeyValue::default()).unwrap();
 }

@@ -62,3 +62,12 @@ pub mod upkeep;
 pub use self::hash::PlacementVersion;
 pub use self::rendezvous::Rendezvous;
 pub use self::ring::{HashRing, Moved, RackPolicy, RingError, RingNode};
+
+use crate::base::id::NodeId;
+
+fn current_leader(leader: &Option<NodeId>) -> String {
+    match leader {
+        Some(leader) => format!("node {leader} leads"),
+        None => "no node leads".to_owned(),
+    }
+}

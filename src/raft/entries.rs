@@ -245,21 +245,21 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Debug)]
-    enum Act {
+    enum Operation {
         Push(usize),
         Forget(usize),
         Truncate(usize),
         Copy,
     }
 
-    fn acts() -> impl Strategy<Value = Vec<Act>> {
+    fn acts() -> impl Strategy<Value = Vec<Operation>> {
         let act = prop_oneof![
-            (0..3 * CHUNK).prop_map(Act::Push),
-            (0..2 * CHUNK).prop_map(Act::Forget),
-            (0..4 * CHUNK).prop_map(Act::Truncate),
+            (0..3 * CHUNK).prop_map(Operation::Push),
+            (0..2 * CHUNK).prop_map(Operation::Forget),
+            (0..4 * CHUNK).prop_map(Operation::Truncate),
             // Whole chunks. A random length rarely ends with one.
-            (1..4_usize).prop_map(|chunks| Act::Truncate(chunks * CHUNK)),
-            Just(Act::Copy),
+            (1..4_usize).prop_map(|chunks| Operation::Truncate(chunks * CHUNK)),
+            Just(Operation::Copy),
         ];
         proptest::collection::vec(act, 0..12)
     }
@@ -288,21 +288,21 @@ mod tests {
             let mut copies = Vec::new();
             for act in acts {
                 match act {
-                    Act::Push(count) => for _ in 0..count {
+                    Operation::Push(count) => for _ in 0..count {
                         next += 1;
                         entries.push(eraftpb::Entry { index: next, ..eraftpb::Entry::default() });
                         model.push(next);
                     },
-                    Act::Forget(count) => {
+                    Operation::Forget(count) => {
                         entries.forget(count);
                         entries.free_some();
                         model.drain(..count.min(model.len()));
                     }
-                    Act::Truncate(length) => {
+                    Operation::Truncate(length) => {
                         entries.truncate(length);
                         model.truncate(length);
                     }
-                    Act::Copy => copies.push((entries.clone(), model.clone())),
+                    Operation::Copy => copies.push((entries.clone(), model.clone())),
                 }
                 prop_assert_eq!(entries.len(), model.len());
                 prop_assert_eq!(indexes(&entries), model.clone());

@@ -35,14 +35,14 @@ const LAST_ENTRIES: usize = 16;
 /// What appends have read from the log in this step. It has no meaning between two steps, so images do not
 /// contain it.
 #[derive(Clone, Debug, Default)]
-struct Taken {
+struct ReadUsage {
     entries: Cell<usize>,
     bytes: Cell<u64>,
     /// Index at which the last append ended. The next append to the same follower begins there.
     end: Cell<u64>,
 }
 
-impl Taken {
+impl ReadUsage {
     fn is_all(&self) -> bool {
         self.entries.get() >= Knob::SentPerStep.or(ENTRIES_PER_STEP) || self.bytes.get() >= BYTES_PER_STEP
     }
@@ -54,8 +54,8 @@ impl Taken {
     }
 }
 
-impl PartialEq for Taken {
-    fn eq(&self, _: &Taken) -> bool {
+impl PartialEq for ReadUsage {
+    fn eq(&self, _: &ReadUsage) -> bool {
         true
     }
 }
@@ -75,7 +75,7 @@ pub(super) struct Log {
     hard_state: HardState,
     entries: Entries,
     #[serde(skip)]
-    taken: Taken,
+    taken: ReadUsage,
 }
 
 impl Eq for Log {}
@@ -104,14 +104,14 @@ impl Log {
         let snapshot_membership = membership.clone();
         let commit = hard_state.commit.max(at.index);
         let hard_state = HardState { commit, ..hard_state };
-        let taken = Taken::default();
+        let taken = ReadUsage::default();
         let entries = entries.into_iter().map(Entry::into_raft).collect();
         Ok(Log { start: at, snapshot_at: at, membership, snapshot_membership, hard_state, entries, taken })
     }
 
     /// Begins a step: resets the limit on appends, and frees some memory of removed entries.
     pub(super) fn begin_step(&mut self) {
-        self.taken = Taken::default();
+        self.taken = ReadUsage::default();
         self.entries.free_some();
     }
 

@@ -18,7 +18,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
-use super::table::{Place, Table};
+use super::table::{MemberIndex, Table};
 use crate::base::primitives::to_usize;
 
 /// Number of lists per class. The maximum number of transmissions of an update is below it.
@@ -28,7 +28,7 @@ const LOOK_AHEAD: usize = 4;
 
 /// Queue of updates to send.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub(super) struct News {
+pub(super) struct BroadcastQueue {
     /// Lists of each class, by the number of transmissions.
     lists: [Vec<List>; 2],
     /// Links by place. Members beyond the end are not queued.
@@ -40,15 +40,15 @@ pub(super) struct News {
 
 #[derive(Clone, Copy, Default, Deserialize, Serialize)]
 struct List {
-    head: Option<Place>,
-    tail: Option<Place>,
+    head: Option<MemberIndex>,
+    tail: Option<MemberIndex>,
 }
 
 /// Position of a member in the queue.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 struct Link {
-    previous: Option<Place>,
-    next: Option<Place>,
+    previous: Option<MemberIndex>,
+    next: Option<MemberIndex>,
     /// Class and number of transmissions. [`NOT_QUEUED`] if no update about the member is queued.
     sent: u8,
 }
@@ -59,23 +59,23 @@ impl Link {
     const NONE: Link = Link { previous: None, next: None, sent: NOT_QUEUED };
 }
 
-impl News {
+impl BroadcastQueue {
     pub(super) fn len(&self) -> usize {
         self.length
     }
 
-    pub(super) fn is_queued(&self, place: Place) -> bool {
+    pub(super) fn is_queued(&self, place: MemberIndex) -> bool {
         self.find(place).is_some()
     }
 
     /// Returns the class of a queued update and the number of its transmissions.
-    fn find(&self, place: Place) -> Option<(usize, usize)> {
+    fn find(&self, place: MemberIndex) -> Option<(usize, usize)> {
         let link = self.links.get(place.at())?;
         (link.sent != NOT_QUEUED).then(|| unpack(link.sent))
     }
 
     /// Queues an update about a member, in front of all others of its class.
-    pub(super) fn put(&mut self, table: &Table, place: Place) {
+    pub(super) fn put(&mut self, table: &Table, place: MemberIndex) {
         self.unlink(place);
         if self.links.len() <= place.at() {
             self.links.resize(table.places(), Link::NONE);
@@ -84,13 +84,13 @@ impl News {
     }
 
     /// Removes the update about a member from the queue.
-    pub(super) fn take(&mut self, place: Place) {
+    pub(super) fn take(&mut self, place: MemberIndex) {
         self.unlink(place);
         self.release_if_empty();
     }
 
     /// Counts one transmission of an update, and removes the update after `limit` of them.
-    pub(super) fn passed(&mut self, place: Place, limit: u8) {
+    pub(super) fn passed(&mut self, place: MemberIndex, limit: u8) {
         let Some((class, sent)) = self.find(place) else { return };
         self.unlink(place);
         if sent + 1 < usize::from(limit).min(LISTS) {
@@ -101,7 +101,7 @@ impl News {
 
     /// Offers updates in order, and adds those that `accept` takes to `chosen`. Stops after too many were
     /// declined.
-    pub(super) fn offer(&self, chosen: &mut Vec<Place>, mut accept: impl FnMut(Place) -> bool) {
+    pub(super) fn offer(&self, chosen: &mut Vec<MemberIndex>, mut accept: impl FnMut(MemberIndex) -> bool) {
         let mut misses = 0;
         for class in [BAD, GOOD] {
             let mut occupied = self.occupied[class];
@@ -135,7 +135,7 @@ impl News {
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, place: Place, class: usize, sent: usize, is_first: bool) {
+    fn link(&mut self, place: MemberIndex, class: usize, sent: usize, is_first: bool) {
         let lists = &mut self.lists[class];
         if lists.len() <= sent {
             lists.resize(sent + 1, List::default());
@@ -159,7 +159,7 @@ impl News {
         self.length += 1;
     }
 
-    fn unlink(&mut self, place: Place) {
+    fn unlink(&mut self, place: MemberIndex) {
         let Some((class, sent)) = self.find(place) else { return };
         let Link { previous, next, .. } = core::mem::replace(&mut self.links[place.at()], Link::NONE);
         let list = &mut self.lists[class][sent];
@@ -211,7 +211,7 @@ mod tests {
     use crate::base::id::NodeId;
     use crate::base::rng::Seed;
 
-    fn world(members: u64) -> (Table, News, Vec<Place>) {
+    fn world(members: u64) -> (Table, BroadcastQueue, Vec<MemberIndex>) {
         let record = |id| Record {
             id: NodeId::new(id).unwrap(),
             epoch: Epoch::new(1),
@@ -224,10 +224,10 @@ mod tests {
         let mut draws = Seed::new(1).stream("order", 0);
         let mut table = Table::new(&record(100));
         let places = (1..=members).map(|id| table.insert(&record(id), State::Alive, 0, &mut draws)).collect();
-        (table, News::default(), places)
+        (table, BroadcastQueue::default(), places)
     }
 
-    fn offered(news: &News, room: usize) -> Vec<Place> {
+    fn offered(news: &BroadcastQueue, room: usize) -> Vec<MemberIndex> {
         let mut chosen = Vec::new();
         let mut left = room;
         news.offer(&mut chosen, |_| {

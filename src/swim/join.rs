@@ -16,7 +16,7 @@ use core::time::Duration;
 use super::message::METADATA_INLINE_MAX;
 use super::seeds::Seed;
 use super::state::{Joining, Purpose};
-use super::table::Place;
+use super::table::MemberIndex;
 use super::{Answer, Card, Epoch, Event, Lifecycle, Output, Question, Swim, Target, random_part};
 use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
@@ -94,14 +94,14 @@ impl Swim {
     }
 
     fn own_card(&self) -> Card {
-        self.card(Place::OWN)
+        self.card(MemberIndex::OWN)
     }
 
     /// Returns the record of a member, with its metadata if that is short.
-    pub(super) fn card(&self, place: Place) -> Card {
+    pub(super) fn card(&self, place: MemberIndex) -> Card {
         let record = self.table.record(place);
         let own = Some(&self.config.metadata[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
-        let metadata = if place == Place::OWN { own } else { self.descriptions.inline(&record) };
+        let metadata = if place == MemberIndex::OWN { own } else { self.descriptions.inline(&record) };
         Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
 
@@ -109,7 +109,7 @@ impl Swim {
     ///
     /// That is the case when the current epoch is known only from an accusation, and the record that belongs to
     /// it has not arrived.
-    pub(super) fn card_if_said(&self, place: Place) -> Option<Card> {
+    pub(super) fn card_if_said(&self, place: MemberIndex) -> Option<Card> {
         (!self.table.entry(place).is_record_outdated).then(|| self.card(place))
     }
 
@@ -128,7 +128,7 @@ impl Swim {
             self.stats.forged += 1;
         }
         let mut cards = vec![self.own_card()];
-        let mut places: Vec<Place> = Vec::new();
+        let mut places: Vec<MemberIndex> = Vec::new();
         for _ in 0..(WELCOME_MAX * 2) {
             let Some(place) = self.table.random_live(&mut self.draws.heal) else { break };
             if self.table.entry(place).id() != from && !places.contains(&place) && places.len() < WELCOME_MAX
@@ -155,7 +155,7 @@ impl Swim {
         for card in cards.iter().take(WELCOME_MAX + 1) {
             self.apply_card(card, card.record.id == from, false);
         }
-        self.news.put(&self.table, Place::OWN);
+        self.news.put(&self.table, MemberIndex::OWN);
         self.compare_tables(to);
     }
 

@@ -83,13 +83,13 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::gossip::News;
+use self::gossip::BroadcastQueue;
 use self::outbox::Outbox;
 use self::state::{
-    Calls, Descriptions, Effect, Healing, Joining, LeaveState, MassSuspicion, Own, Probing, RateLimit,
-    Relays, RollCall, Sender, Suspicions, Syncing, Tombstones,
+    Calls, Descriptions, Effect, Healing, Joining, LeaveState, LocalMember, MassSuspicion, Probing,
+    RateLimit, Relays, RollCall, Sender, Suspicions, Syncing, Tombstones,
 };
-use self::table::{Place, Table};
+use self::table::{MemberIndex, Table};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::primitives::{saturating_u32, saturating_u64};
@@ -128,9 +128,9 @@ pub struct Swim {
     wall: WallSeconds,
     outputs: Outbox,
     table: Table,
-    news: News,
+    news: BroadcastQueue,
     sender: Sender,
-    own: Own,
+    own: LocalMember,
     probing: Probing,
     syncing: Syncing,
     suspicions: Suspicions,
@@ -146,12 +146,12 @@ pub struct Swim {
     calls: Calls,
     mass_suspicion: MassSuspicion,
     descriptions: Descriptions,
-    draws: Draws,
+    draws: RandomStreams,
 }
 
 /// Independent random streams, one for each purpose.
 #[derive(Clone, Deserialize, Serialize)]
-struct Draws {
+struct RandomStreams {
     probe: Stream,
     gossip: Stream,
     heal: Stream,
@@ -179,14 +179,14 @@ impl Swim {
     pub fn start(config: Config, start: Start, now: Instant) -> Result<Swim, ConfigError> {
         config.validate()?;
         let Start { wall, remembered, seed } = start;
-        let mut draws = Draws {
+        let mut draws = RandomStreams {
             probe: seed.stream("swim probe", 0),
             gossip: seed.stream("swim gossip", 0),
             heal: seed.stream("swim heal", 0),
             order: seed.stream("swim order", 0),
             roll_call: seed.stream("swim roll call", 0),
         };
-        let own = Own::start(&config, Epoch::at_start(wall, remembered));
+        let own = LocalMember::start(&config, Epoch::at_start(wall, remembered));
         let first_probe = now + random_part(&mut draws.probe, config.timing.period);
         let lifecycle = if config.seeds.is_empty() { Lifecycle::Idle } else { Lifecycle::Joining };
         let mut swim = Swim {
@@ -195,7 +195,7 @@ impl Swim {
             wall,
             lifecycle,
             table: Table::new(own.record()),
-            news: News::default(),
+            news: BroadcastQueue::default(),
             sender: Sender::start(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
@@ -311,7 +311,7 @@ impl Swim {
     ///
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        let all = [Place::OWN].into_iter().chain(self.table.live().iter().copied());
+        let all = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
         all.chain(self.table.dead().iter().copied()).map(|place| self.view(place))
     }
 
@@ -340,7 +340,7 @@ impl Swim {
     /// Panics if an invariant is violated, which indicates a bug in this crate.
     pub fn assert_invariants(&self) {
         self.table.assert_invariants();
-        let own = self.table.entry(Place::OWN);
+        let own = self.table.entry(MemberIndex::OWN);
         assert_eq!(own.state, State::Alive, "a member considers itself alive");
         assert_eq!(own.epoch, self.own.record().epoch, "our entry is our word");
         assert!(self.news.len() <= self.table.len(), "each member is one piece of news at most");
@@ -352,7 +352,7 @@ impl Swim {
         self.roll_call.assert_invariants();
     }
 
-    fn view(&self, place: Place) -> Member {
+    fn view(&self, place: MemberIndex) -> Member {
         let entry = self.table.entry(place);
         Member { record: self.table.record(place), state: entry.state, since: entry.since }
     }

@@ -28,8 +28,8 @@ use super::epoch::Epoch;
 use super::member::{Compact, Record, State};
 use super::message::{Body, Kind, METADATA_MAX, hash_of};
 use super::send::FirstItem;
-use super::state::{Began, DuplicateProcess, Own, Purpose};
-use super::table::Place;
+use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
+use super::table::MemberIndex;
 use super::{Event, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::time::WallSeconds;
@@ -44,18 +44,18 @@ const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
 const WITNESSES: usize = 16;
 
-impl Began {
-    fn of(duplicate: Epoch, own: Epoch) -> Began {
+impl RelativeStart {
+    fn of(duplicate: Epoch, own: Epoch) -> RelativeStart {
         match duplicate.generation().cmp(&own.generation()) {
-            Ordering::Greater => Began::Later,
-            Ordering::Equal if duplicate.incarnation() == 0 => Began::InTheSameSecond,
-            Ordering::Equal | Ordering::Less => Began::Earlier,
+            Ordering::Greater => RelativeStart::Later,
+            Ordering::Equal if duplicate.incarnation() == 0 => RelativeStart::InTheSameSecond,
+            Ordering::Equal | Ordering::Less => RelativeStart::Earlier,
         }
     }
 }
 
-impl Own {
-    pub(super) fn start(config: &Config, epoch: Epoch) -> Own {
+impl LocalMember {
+    pub(super) fn start(config: &Config, epoch: Epoch) -> LocalMember {
         let has_metadata = !config.metadata.is_empty();
         let record = Record {
             id: config.id,
@@ -66,7 +66,7 @@ impl Own {
             metadata_version: u32::from(has_metadata),
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
-        Own { record, stale_answered: None, conflict_told: None, duplicate: None }
+        LocalMember { record, stale_answered: None, conflict_told: None, duplicate: None }
     }
 
     pub(super) fn record(&self) -> &Record {
@@ -135,8 +135,8 @@ impl Swim {
     fn publish_epoch(&mut self, epoch: Epoch) {
         self.own.record.epoch = epoch;
         let second = self.second();
-        self.table.set(Place::OWN, State::Alive, epoch, second, &mut self.draws.order);
-        self.news.put(&self.table, Place::OWN);
+        self.table.set(MemberIndex::OWN, State::Alive, epoch, second, &mut self.draws.order);
+        self.news.put(&self.table, MemberIndex::OWN);
     }
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
@@ -167,7 +167,7 @@ impl Swim {
         let (refutation_epoch, silent_until) = (self.own.record.epoch, self.now);
         self.own.duplicate = Some(DuplicateProcess {
             boot,
-            began: Began::of(epoch, own),
+            began: RelativeStart::of(epoch, own),
             refutation_epoch,
             refutation_count: 0,
             silent_until,
@@ -179,12 +179,12 @@ impl Swim {
         self.note_conflict(self.config.id);
         let own = self.own.record;
         let known = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
-        let began = known.map_or_else(|| Began::of(epoch, own.epoch), |duplicate| duplicate.began);
+        let began = known.map_or_else(|| RelativeStart::of(epoch, own.epoch), |duplicate| duplicate.began);
         let gives_way = match self.config.id_conflict {
             IdConflictPolicy::KeepNewest => {
-                began == Began::Later || (began == Began::InTheSameSecond && boot > own.boot)
+                began == RelativeStart::Later || (began == RelativeStart::InTheSameSecond && boot > own.boot)
             }
-            IdConflictPolicy::KeepOldest => began == Began::Earlier,
+            IdConflictPolicy::KeepOldest => began == RelativeStart::Earlier,
             IdConflictPolicy::Report => false,
         };
         if gives_way {
@@ -273,7 +273,7 @@ impl Swim {
     fn publish_record(&mut self) {
         self.own.record.epoch = self.own.record.epoch.next();
         let (record, second) = (self.own.record, self.second());
-        self.table.renew(Place::OWN, &record, State::Alive, second, &mut self.draws.order);
-        self.news.put(&self.table, Place::OWN);
+        self.table.renew(MemberIndex::OWN, &record, State::Alive, second, &mut self.draws.order);
+        self.news.put(&self.table, MemberIndex::OWN);
     }
 }

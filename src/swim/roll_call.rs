@@ -22,7 +22,7 @@ use super::member::State;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
 use super::state::{Pass, RollCall, Silence};
-use super::table::Place;
+use super::table::MemberIndex;
 use super::{Epoch, Swim};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_u64, to_usize};
@@ -142,7 +142,7 @@ impl Swim {
     }
 
     /// Pings a member, and schedules the next action for the case that it does not answer.
-    fn call(&mut self, place: Place, mut silence: Silence) {
+    fn call(&mut self, place: MemberIndex, mut silence: Silence) {
         silence.pings += 1;
         let rounds =
             self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS - 1));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::member::State;
 use super::message::{Body, Header, Kind, METADATA_INLINE_MAX, Update, Writer};
 use super::state::Sender;
-use super::table::{Place, Table};
+use super::table::{MemberIndex, Table};
 use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_part};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
@@ -89,7 +89,7 @@ impl Swim {
         (!self.table.entry(place).is_address_unknown()).then(|| self.target_at(place))
     }
 
-    pub(super) fn target_at(&self, place: Place) -> Target {
+    pub(super) fn target_at(&self, place: MemberIndex) -> Target {
         Target { id: Some(self.table.entry(place).id()), address: self.table.address(place) }
     }
 
@@ -114,11 +114,12 @@ impl Swim {
     /// Appends as many updates as fit, this member's own record first.
     fn append_news(&mut self, writer: &mut Writer, to: Option<NodeId>, kind: Kind, first_item: FirstItem) {
         let mut chosen = core::mem::take(&mut self.sender.chosen);
-        if first_item == FirstItem::OwnRecord || self.news.is_queued(Place::OWN) {
+        if first_item == FirstItem::OwnRecord || self.news.is_queued(MemberIndex::OWN) {
             writer.push(&self.own_update());
-            chosen.push(Place::OWN);
+            chosen.push(MemberIndex::OWN);
         }
-        self.news.offer(&mut chosen, |place| place != Place::OWN && writer.push(&self.update_of(place)));
+        self.news
+            .offer(&mut chosen, |place| place != MemberIndex::OWN && writer.push(&self.update_of(place)));
         let limit = self.config.timing.retransmissions(self.table.size());
         let counts = !chosen.is_empty() && self.counts_as_passed_on(to, kind);
         for place in chosen.drain(..) {
@@ -190,8 +191,8 @@ impl Swim {
     }
 
     /// Returns the state of a member as an update.
-    pub(super) fn update_of(&self, place: Place) -> Update<'_> {
-        if place == Place::OWN {
+    pub(super) fn update_of(&self, place: MemberIndex) -> Update<'_> {
+        if place == MemberIndex::OWN {
             return self.own_update();
         }
         let entry = self.table.entry(place);
@@ -280,8 +281,8 @@ impl Swim {
 
     /// Returns up to `count` random members that are alive. They are distinct, from different zones if
     /// possible, and do not include `except`.
-    pub(super) fn random_helpers(&mut self, count: usize, except: NodeId) -> Vec<Place> {
-        let mut found: Vec<Place> = Vec::with_capacity(count * 2);
+    pub(super) fn random_helpers(&mut self, count: usize, except: NodeId) -> Vec<MemberIndex> {
+        let mut found: Vec<MemberIndex> = Vec::with_capacity(count * 2);
         for _ in 0..(count * 4 + 8) {
             let Some(place) = self.table.random_live(&mut self.draws.probe) else { break };
             let entry = self.table.entry(place);
@@ -299,7 +300,12 @@ impl Swim {
 
 /// Selects `count` members of `found`: one from each zone before a second one from any. The target's zone comes
 /// last.
-fn spread_over_zones(table: &Table, found: Vec<Place>, count: usize, target_zone: Option<u16>) -> Vec<Place> {
+fn spread_over_zones(
+    table: &Table,
+    found: Vec<MemberIndex>,
+    count: usize,
+    target_zone: Option<u16>,
+) -> Vec<MemberIndex> {
     let mut seen: Vec<u16> = target_zone.into_iter().collect();
     let (mut chosen, mut rest) = (Vec::new(), Vec::new());
     for place in found {

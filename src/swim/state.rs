@@ -12,14 +12,14 @@ use super::config::CONFIRMATIONS_MAX;
 use super::epoch::Epoch;
 use super::member::Record;
 use super::seeds::Seed;
-use super::table::Place;
+use super::table::MemberIndex;
 use super::{CallId, Target};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 
 /// This member's own record, and what others have claimed about it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Own {
+pub(super) struct LocalMember {
     pub(super) record: Record,
     pub(super) stale_answered: Option<Instant>,
     pub(super) conflict_told: Option<Instant>,
@@ -30,7 +30,7 @@ pub(super) struct Own {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct DuplicateProcess {
     pub(super) boot: u32,
-    pub(super) began: Began,
+    pub(super) began: RelativeStart,
     /// This member's epoch after it exceeded that of the other process.
     pub(super) refutation_epoch: Epoch,
     pub(super) refutation_count: u32,
@@ -43,7 +43,7 @@ pub(super) struct DuplicateProcess {
 /// Of two processes, at most one considers the other one later, and at most one considers the other one
 /// earlier. So they never both give way.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Began {
+pub(super) enum RelativeStart {
     /// The other process was already running: it has this member's generation, with a higher incarnation.
     Earlier,
     /// Its first epoch has the same generation as this member's.
@@ -166,14 +166,14 @@ pub(super) struct Slab {
     /// Index in `held` of the suspicion of each table position. An index beyond the end of `held` means that
     /// there is none.
     pub(super) slots: Vec<u32>,
-    pub(super) held: Vec<(Place, Suspicion)>,
+    pub(super) held: Vec<(MemberIndex, Suspicion)>,
 }
 
 /// All suspicions that one member has about others.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Suspicions {
     pub(super) all: Slab,
-    pub(super) order: BTreeSet<(Instant, Place)>,
+    pub(super) order: BTreeSet<(Instant, MemberIndex)>,
     /// Number of suspects in each failure domain.
     pub(super) zones: BTreeMap<u16, usize>,
     /// Time before the timeout at which the suspect is notified.
@@ -252,7 +252,7 @@ pub(super) struct Sender {
     /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
     pub(super) at_hand: Option<Vec<u8>>,
     pub(super) spare: Vec<Vec<u8>>,
-    pub(super) chosen: Vec<Place>,
+    pub(super) chosen: Vec<MemberIndex>,
 }
 
 /// Number of classes of peers. A peer's class follows from its ID, which bounds the memory for the rate limit.

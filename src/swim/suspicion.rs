@@ -31,7 +31,7 @@ use super::config::{CONFIRMATIONS_MAX, scale};
 use super::logarithm::{ONE, ln};
 use super::member::State;
 use super::state::{ACCUSERS_MAX, Cause, Slab, Suspicion, Suspicions, TimeoutRange};
-use super::table::Place;
+use super::table::MemberIndex;
 use crate::base::id::NodeId;
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -97,11 +97,11 @@ impl Suspicion {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Due {
     /// Notify the suspect that its time is almost up.
-    Notify(Place),
+    Notify(MemberIndex),
     /// The suspicion has timed out.
     TimedOut {
         /// Table position of the suspect.
-        place: Place,
+        place: MemberIndex,
         /// Whether the suspicion was based on a report that the member has left.
         reported_left: bool,
     },
@@ -115,21 +115,21 @@ fn hash_of(accuser: NodeId) -> u16 {
 impl Slab {
     const NOWHERE: u32 = u32::MAX;
 
-    fn slot(&self, place: Place) -> Option<usize> {
+    fn slot(&self, place: MemberIndex) -> Option<usize> {
         let slot = usize::try_from(*self.slots.get(place.at())?).ok()?;
         (slot < self.held.len()).then_some(slot)
     }
 
-    fn get(&self, place: Place) -> Option<&Suspicion> {
+    fn get(&self, place: MemberIndex) -> Option<&Suspicion> {
         self.slot(place).map(|slot| &self.held[slot].1)
     }
 
-    fn get_mut(&mut self, place: Place) -> Option<&mut Suspicion> {
+    fn get_mut(&mut self, place: MemberIndex) -> Option<&mut Suspicion> {
         self.slot(place).map(|slot| &mut self.held[slot].1)
     }
 
     /// Adds the suspicion of a position that has none.
-    fn insert(&mut self, place: Place, suspicion: Suspicion) {
+    fn insert(&mut self, place: MemberIndex, suspicion: Suspicion) {
         let slot = u32::try_from(self.held.len()).expect("there are fewer than 2^32 members");
         if self.slots.len() <= place.at() {
             // This is rare: it happens only for the highest position so far.
@@ -145,7 +145,7 @@ impl Slab {
         self.held.push((place, suspicion));
     }
 
-    fn remove(&mut self, place: Place) -> Option<Suspicion> {
+    fn remove(&mut self, place: MemberIndex) -> Option<Suspicion> {
         let slot = self.slot(place)?;
         let freed = core::mem::replace(&mut self.slots[place.at()], Self::NOWHERE);
         let (_, suspicion) = self.held.swap_remove(slot);
@@ -175,7 +175,7 @@ impl Suspicions {
     }
 
     /// Starts a suspicion, or restarts it.
-    pub(super) fn begin(&mut self, place: Place, accusation: Accusation, now: Instant) {
+    pub(super) fn begin(&mut self, place: MemberIndex, accusation: Accusation, now: Instant) {
         self.end(place);
         let Accusation { by, cause, zone, timeout_range, held_until } = accusation;
         let mut accusers = [0; ACCUSERS_MAX];
@@ -197,7 +197,7 @@ impl Suspicions {
     }
 
     /// Changes a suspicion, and updates its position in the timer order.
-    fn change<T>(&mut self, place: Place, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
+    fn change<T>(&mut self, place: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
         let suspicion = self.all.get_mut(place)?;
         self.order.remove(&(suspicion.due(self.notice), place));
         let changed = change(suspicion);
@@ -213,7 +213,7 @@ impl Suspicions {
     }
 
     /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
-    pub(super) fn confirm(&mut self, place: Place, by: NodeId) -> bool {
+    pub(super) fn confirm(&mut self, place: MemberIndex, by: NodeId) -> bool {
         let accuser = hash_of(by);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
         // lookup.
@@ -235,7 +235,7 @@ impl Suspicions {
     /// until `grace_until`. It never extends a suspicion: after a crash, the suspicions of all members time out
     /// one shortly after the other, and the first reports would delay all others. Returns whether this was the
     /// first report.
-    pub(super) fn hasten(&mut self, place: Place, grace_until: Instant) -> bool {
+    pub(super) fn hasten(&mut self, place: MemberIndex, grace_until: Instant) -> bool {
         let is_first = self.change(place, |suspicion| {
             let is_first = suspicion.grace_until.is_none();
             let by = millis_until(suspicion.began, grace_until.min(suspicion.deadline()));
@@ -247,7 +247,7 @@ impl Suspicions {
     }
 
     /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
-    pub(super) fn limit(&mut self, place: Place, until: Instant) {
+    pub(super) fn limit(&mut self, place: MemberIndex, until: Instant) {
         self.change(place, |suspicion| {
             let range = &mut suspicion.timeout_range;
             let limit_ms = millis_until(suspicion.began, until).get().max(range.shortest_ms);
@@ -256,7 +256,7 @@ impl Suspicions {
     }
 
     /// Ends a suspicion, because the suspect refuted it or is dead.
-    pub(super) fn end(&mut self, place: Place) {
+    pub(super) fn end(&mut self, place: MemberIndex) {
         let Some(suspicion) = self.all.remove(place) else { return };
         self.order.remove(&(suspicion.due(self.notice), place));
         let others = self.zones.get_mut(&suspicion.zone).expect("it was counted");
@@ -272,7 +272,7 @@ impl Suspicions {
     }
 
     /// Returns the latest accuser, and whether it reported that the member has left.
-    pub(super) fn accuser(&self, place: Place) -> Option<(NodeId, bool)> {
+    pub(super) fn accuser(&self, place: MemberIndex) -> Option<(NodeId, bool)> {
         self.all.get(place).map(|suspicion| (suspicion.latest, suspicion.cause == Cause::ReportedLeft))
     }
 
@@ -378,13 +378,13 @@ mod tests {
         let mut suspicions = Suspicions::new(NOTICE);
         let accusation =
             Accusation { by: node(1), cause, zone: 0, timeout_range: timeout_range(100), held_until: None };
-        suspicions.begin(Place::OWN, accusation, at(0));
+        suspicions.begin(MemberIndex::OWN, accusation, at(0));
         suspicions
     }
 
     #[test]
     fn the_same_accuser_counts_once_and_no_more_than_k_count() {
-        let place = Place::OWN;
+        let place = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
         assert!(!suspicions.confirm(place, node(1)));
         assert!(suspicions.confirm(place, node(2)));
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn held_suspicion_is_not_shortened() {
-        let place = Place::OWN;
+        let place = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
         suspicions.hold(at(50));
         assert!(suspicions.confirm(place, node(2)) && suspicions.confirm(place, node(3)));
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn death_report_leaves_suspect_one_period_without_extending_timeout() {
-        let place = Place::OWN;
+        let place = MemberIndex::OWN;
         for (confirmations, grace, expected) in [(0, 3, 8), (0, 21, 21), (2, 3, 8), (2, 9, 8)] {
             let mut suspicions = accused(Cause::Silence);
             (2..2 + confirmations).for_each(|by| assert!(suspicions.confirm(place, node(by))));
@@ -429,7 +429,7 @@ mod tests {
 
     #[test]
     fn suspicions_end_in_any_order_and_release_memory() {
-        let place = |number: u32| Place::OWN.plus(number);
+        let place = |number: u32| MemberIndex::OWN.plus(number);
         let mut suspicions = Suspicions::new(NOTICE);
         for number in 0..100 {
             let accusation = Accusation {
@@ -454,10 +454,10 @@ mod tests {
     fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
         suspicions.hold(at(50));
-        assert_eq!(suspicions.next_due(at(47)), Some(Due::Notify(Place::OWN)));
+        assert_eq!(suspicions.next_due(at(47)), Some(Due::Notify(MemberIndex::OWN)));
         assert_eq!(
             suspicions.next_due(at(48)),
-            Some(Due::TimedOut { place: Place::OWN, reported_left: true })
+            Some(Due::TimedOut { place: MemberIndex::OWN, reported_left: true })
         );
     }
 }

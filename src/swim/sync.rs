@@ -37,7 +37,7 @@ use super::member::State;
 use super::message::{Body, Header, Kind};
 use super::send::FirstItem;
 use super::state::{Purpose, Syncing};
-use super::table::{BUCKETS, Place};
+use super::table::{BUCKETS, MemberIndex};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
@@ -203,7 +203,7 @@ impl Swim {
         Answer::Differences { buckets, known }
     }
 
-    fn known(&self, place: Place) -> Known {
+    fn known(&self, place: MemberIndex) -> Known {
         let entry = self.table.entry(place);
         Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: self.table.word(place) }
     }
@@ -384,7 +384,7 @@ enum Weight {
     /// The other side's record is newer.
     Wanted,
     /// The local record is newer.
-    Lacking(Place),
+    Lacking(MemberIndex),
     /// The member is alive for the other side, and dead here as of this epoch.
     Accused(Epoch),
 }

@@ -10,7 +10,7 @@ use super::epoch::Epoch;
 use super::member::{Claim, Record, State, Verdict, judge};
 use super::state::{Cause, TimeoutRange, Tombstones};
 use super::suspicion::{Accusation, Due};
-use super::table::Place;
+use super::table::MemberIndex;
 use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
@@ -93,7 +93,7 @@ impl Swim {
         }
     }
 
-    fn store_record(&mut self, found: Option<Place>, record: &Record) -> Place {
+    fn store_record(&mut self, found: Option<MemberIndex>, record: &Record) -> MemberIndex {
         let second = self.second();
         let Some(place) = found else {
             self.emit(Event::Joined(record.id));
@@ -128,7 +128,7 @@ impl Swim {
     ///
     /// The same epoch with another boot number is no conflict: the member was started twice within one second.
     /// If both processes are running, they learn of each other and report it themselves.
-    fn apply_again(&mut self, place: Place, record: &Record, metadata: Option<&[u8]>) {
+    fn apply_again(&mut self, place: MemberIndex, record: &Record, metadata: Option<&[u8]>) {
         let entry = self.table.entry(place);
         if entry.is_record_outdated {
             let (state, second) = (entry.state, self.second());
@@ -158,7 +158,7 @@ impl Swim {
     }
 
     /// Starts a suspicion, or restarts it with a higher epoch.
-    pub(super) fn suspect(&mut self, place: Place, epoch: Epoch, by: NodeId, cause: Cause) {
+    pub(super) fn suspect(&mut self, place: MemberIndex, epoch: Epoch, by: NodeId, cause: Cause) {
         let (id, state, zone) = {
             let entry = self.table.entry(place);
             (entry.id(), entry.state, self.table.zone(place))
@@ -212,7 +212,7 @@ impl Swim {
     /// The suspect gets the shortest suspicion timeout and is notified. The last period of its time is not
     /// taken from it. Otherwise a malicious member could send a Suspect and a Dead claim together and kill any
     /// member. And after a partition, Dead claims from that time would arrive before the refutations.
-    fn delay_dead_claim(&mut self, place: Place, epoch: Epoch) -> bool {
+    fn delay_dead_claim(&mut self, place: MemberIndex, epoch: Epoch) -> bool {
         if self.table.entry(place).state != State::Suspect || !self.config.caution.doubt {
             return false;
         }
@@ -249,7 +249,7 @@ impl Swim {
     ///
     /// Leaving is final, so other members must not be able to forge it. The member gets the shortest suspicion
     /// timeout to refute the claim, and has left if it does not.
-    fn apply_leave(&mut self, found: Option<Place>, epoch: Epoch, from: NodeId) {
+    fn apply_leave(&mut self, found: Option<MemberIndex>, epoch: Epoch, from: NodeId) {
         let Some(place) = found else { return };
         let (state, held) = self.held(place);
         let is_suspected_of_it =
@@ -281,13 +281,13 @@ impl Swim {
         is_plausible
     }
 
-    pub(super) fn held(&self, place: Place) -> (State, Epoch) {
+    pub(super) fn held(&self, place: MemberIndex) -> (State, Epoch) {
         let entry = self.table.entry(place);
         (entry.state, entry.epoch)
     }
 
     /// Marks a member as dead or left.
-    fn declare(&mut self, place: Place, state: State, epoch: Epoch) {
+    fn declare(&mut self, place: MemberIndex, state: State, epoch: Epoch) {
         let (before, id) = (self.table.entry(place).state, self.table.entry(place).id());
         self.suspicions.end(place);
         let second = self.second();
@@ -342,7 +342,7 @@ impl Swim {
     ///
     /// After a partition there may be thousands of suspects. Then only some are notified, and an answer from
     /// one of them gives all others more time.
-    fn give_notice(&mut self, place: Place) {
+    fn give_notice(&mut self, place: MemberIndex) {
         if self.config.caution.doubt && self.syncing.accused() < NOTICES_MAX {
             let entry = self.table.entry(place);
             self.accuse(entry.id(), entry.epoch);

@@ -10,8 +10,8 @@ use super::hunt::one_by_one;
 #[derive(clap::Args)]
 pub struct Arguments {
     /// World to explore.
-    #[arg(long, value_enum, default_value_t = Which::Replicas)]
-    world: Which,
+    #[arg(long, value_enum, default_value_t = SmallWorldKind::Replicas)]
+    world: SmallWorldKind,
     /// Maximum number of states to visit for each set of limits.
     #[arg(long, default_value_t = 10_000_000)]
     states: u64,
@@ -33,7 +33,7 @@ pub struct Arguments {
 
 /// A small world.
 #[derive(Clone, Copy, clap::ValueEnum)]
-pub enum Which {
+pub enum SmallWorldKind {
     /// Three replicas of one partition, with their metadata.
     Replicas,
     /// Three members of a SWIM cluster.
@@ -43,12 +43,12 @@ pub enum Which {
 /// Explores the small world. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match arguments.world {
-        Which::Replicas => {
+        SmallWorldKind::Replicas => {
             let given = parse(&arguments.allow, replica_budget)?;
             let budgets = given.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
             all(arguments, &budgets, replicas::small::Small::new)
         }
-        Which::Members => {
+        SmallWorldKind::Members => {
             let given = parse(&arguments.allow, member_budget)?;
             let budgets = given.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
             all(arguments, &budgets, swim::small::Small::new)

@@ -47,7 +47,7 @@ pub struct Arguments {
 
 /// Result of a hunt.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Catch {
+pub struct HuntResult {
     /// Number of seeds that were run.
     pub seeds: u64,
     /// The first failing seed, if one failed.
@@ -102,7 +102,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let started = Instant::now();
     let shrunk =
         scenario.filter(|_| arguments.runs > 0).and_then(|scenario| shrink(&scenario, arguments.runs, &play));
-    let found = Catch {
+    let found = HuntResult {
         seeds: summary.seeds,
         seed: first.map(|(seed, _)| *seed),
         rule: first.map(|(_, violation)| violation.rule.to_string()),
@@ -121,7 +121,7 @@ pub fn one_by_one(from: u64, seeds: u64, play: impl Fn(u64) -> Option<String>) -
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let found = (from..from + seeds).find_map(|seed| play(seed).map(|text| (seed, text)));
-    let catch = Catch {
+    let catch = HuntResult {
         seeds: found.as_ref().map_or(seeds, |(seed, _)| seed - from + 1),
         seed: found.as_ref().map(|(seed, _)| *seed),
         rule: found.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),

@@ -46,23 +46,23 @@ pub struct WithMap<S> {
 }
 
 /// Part that a command or a query is for.
-enum For<'a> {
+enum Destination<'a> {
     Map(&'a [u8]),
     Machine(&'a [u8]),
 }
 
-impl<'a> For<'a> {
+impl<'a> Destination<'a> {
     /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
     fn of(
         (map_since, machine_since): (u16, u16),
         version: u16,
         bytes: &'a [u8],
         own: Option<&'a [u8]>,
-    ) -> For<'a> {
+    ) -> Destination<'a> {
         match own {
-            _ if version < map_since => For::Machine(bytes),
-            Some(own) if version >= machine_since => For::Machine(own),
-            Some(_) | None => For::Map(bytes),
+            _ if version < map_since => Destination::Machine(bytes),
+            Some(own) if version >= machine_since => Destination::Machine(own),
+            Some(_) | None => Destination::Map(bytes),
         }
     }
 }
@@ -125,11 +125,11 @@ impl<S: StateMachine> WithMap<S> {
         self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
     }
 
-    fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> For<'a> {
-        For::of((self.map_since, self.machine_since), version, bytes, own)
+    fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
+        Destination::of((self.map_since, self.machine_since), version, bytes, own)
     }
 
-    fn query_part<'a>(&self, query: &'a [u8]) -> For<'a> {
+    fn query_part<'a>(&self, query: &'a [u8]) -> Destination<'a> {
         self.part(self.version, query, query_of_own(query))
     }
 
@@ -164,8 +164,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         match self.part(context.version, command, command_of_own(command)) {
-            For::Map(command) => self.map.apply_in(context, command),
-            For::Machine(command) => {
+            Destination::Map(command) => self.map.apply_in(context, command),
+            Destination::Machine(command) => {
                 self.last_own = context.index;
                 self.machine.apply_in(context, command)
             }
@@ -174,8 +174,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         match self.part(context.version, command, command_of_own(command)) {
-            For::Map(command) => self.map.try_apply(context, command),
-            For::Machine(command) => {
+            Destination::Map(command) => self.map.try_apply(context, command),
+            Destination::Machine(command) => {
                 self.last_own = context.index;
                 self.machine.try_apply(context, command)
             }
@@ -187,14 +187,23 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let (map, machine) = (self.map.authorizer(), self.machine.authorizer());
         let (map_queries, machine_queries) = (map.clone(), machine.clone());
         Authorizer::new(
-            move |permissions, bytes| match For::of(since, permissions.version, bytes, command_of_own(bytes))
-            {
-                For::Map(command) => map.command(permissions, command),
-                For::Machine(command) => machine.command(permissions, command),
+            move |permissions, bytes| match Destination::of(
+                since,
+                permissions.version,
+                bytes,
+                command_of_own(bytes),
+            ) {
+                Destination::Map(command) => map.command(permissions, command),
+                Destination::Machine(command) => machine.command(permissions, command),
             },
-            move |permissions, bytes| match For::of(since, permissions.version, bytes, query_of_own(bytes)) {
-                For::Map(query) => map_queries.query(permissions, query),
-                For::Machine(query) => machine_queries.query(permissions, query),
+            move |permissions, bytes| match Destination::of(
+                since,
+                permissions.version,
+                bytes,
+                query_of_own(bytes),
+            ) {
+                Destination::Map(query) => map_queries.query(permissions, query),
+                Destination::Machine(query) => machine_queries.query(permissions, query),
             },
         )
     }
@@ -231,15 +240,15 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn grows(&self, command: &[u8]) -> bool {
         match self.part(self.version, command, command_of_own(command)) {
-            For::Map(command) => self.map.grows(command),
-            For::Machine(command) => self.machine.grows(command),
+            Destination::Map(command) => self.map.grows(command),
+            Destination::Machine(command) => self.machine.grows(command),
         }
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         match self.query_part(query) {
-            For::Map(query) => self.map.waits_for(query),
-            For::Machine(query) => {
+            Destination::Map(query) => self.map.waits_for(query),
+            Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
                 Some(own_query(if self.reports_keys() { &prefix } else { &[] }))
             }
@@ -260,29 +269,29 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
         match self.query_part(query) {
-            For::Map(query) => self.map.query_in(context, query),
-            For::Machine(query) => self.machine.query_in(context, query),
+            Destination::Map(query) => self.map.query_in(context, query),
+            Destination::Machine(query) => self.machine.query_in(context, query),
         }
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
         match self.query_part(query) {
-            For::Map(_) => None,
-            For::Machine(query) => self.machine.freeze_query(context, query),
+            Destination::Map(_) => None,
+            Destination::Machine(query) => self.machine.freeze_query(context, query),
         }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
         match self.query_part(query) {
-            For::Map(query) => self.map.query(query),
-            For::Machine(query) => self.machine.query(query),
+            Destination::Map(query) => self.map.query(query),
+            Destination::Machine(query) => self.machine.query(query),
         }
     }
 
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
         match self.query_part(query) {
-            For::Map(query) => self.map.query_again(query, seen),
-            For::Machine(query) => self.machine.query_again(query, seen),
+            Destination::Map(query) => self.map.query_again(query, seen),
+            Destination::Machine(query) => self.machine.query_again(query, seen),
         }
     }
 

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::encoding::{self, Done, Mode, Replied, TYPED};
+use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED};
 use super::{Replicated, depth};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::kv::{command_of_own, query_of_own};
@@ -80,11 +80,11 @@ impl<T: Replicated> Typed<T> {
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         let Ok((needs, used)) = codec::decode_prefix::<u16>(command) else {
-            return Ok(encode(&Done::<()>::Malformed));
+            return Ok(encode(&CommandResult::<()>::Malformed));
         };
         // Check the version first, because an older binary may be unable to decode the command.
         if needs > context.version {
-            return Ok(encode(&Done::<()>::TooEarly(context.version)));
+            return Ok(encode(&CommandResult::<()>::TooEarly(context.version)));
         }
         let command = &command[used..];
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
@@ -100,9 +100,10 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn apply_decoded(&mut self, context: &Context, command: Option<T::Command>) -> Result<Bytes, ApplyError> {
-        let Some(command) = command else { return Ok(encode(&Done::<()>::Malformed)) };
-        let answer = codec::try_encode(&Done::Answer(self.state.try_apply(context, command)?));
-        Ok(answer.map_or_else(|error| encode(&Done::<()>::Unencodable(error.to_string())), Bytes::from))
+        let Some(command) = command else { return Ok(encode(&CommandResult::<()>::Malformed)) };
+        let answer = codec::try_encode(&CommandResult::Answer(self.state.try_apply(context, command)?));
+        Ok(answer
+            .map_or_else(|error| encode(&CommandResult::<()>::Unencodable(error.to_string())), Bytes::from))
     }
 
     fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
@@ -196,12 +197,12 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
         let replied = match self.decode_query(query) {
             None => return Bytes::new(),
-            Some((query, None)) => Replied::Plain(self.state.query_in(context, query)),
-            Some((query, Some(Mode::Watch))) if self.state.waits(&query) => Replied::Waits,
-            Some((query, Some(_))) => Replied::Reply(self.state.query_in(context, query)),
+            Some((query, None)) => QueryResult::Plain(self.state.query_in(context, query)),
+            Some((query, Some(Mode::Watch))) if self.state.waits(&query) => QueryResult::Waits,
+            Some((query, Some(_))) => QueryResult::Reply(self.state.query_in(context, query)),
         };
         let reply = codec::try_encode(&replied);
-        reply.map_or_else(|error| encode(&Replied::<()>::Unencodable(error.to_string())), Bytes::from)
+        reply.map_or_else(|error| encode(&QueryResult::<()>::Unencodable(error.to_string())), Bytes::from)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {

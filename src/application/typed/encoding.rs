@@ -1,8 +1,8 @@
 //! The bytes of typed commands, queries and their results.
 //!
 //! ```text
-//!   command:   fe │ fd │ required version │ command        result:   variant of `Done` │ answer
-//!   query:     prefix │ query │ `Mode`                     result:   variant of `Replied` │ reply
+//!   command:   fe │ fd │ required version │ command        result:   variant of `CommandResult` │ answer
+//!   query:     prefix │ query │ `Mode`                     result:   variant of `QueryResult` │ reply
 //! ```
 //!
 //! The prefixes are those of [`own_command`] and [`own_query`], so the same bytes work with and without the key-value
@@ -21,7 +21,7 @@ pub(super) const TYPED: u8 = 0xfd;
 
 /// Result of a typed command.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Done<A> {
+pub(crate) enum CommandResult<A> {
     /// The command was applied.
     Answer(A),
     /// The command needs a later version than the active one, which is given. The state is unchanged.
@@ -39,13 +39,13 @@ pub(crate) enum Done<A> {
 pub(crate) enum Mode {
     /// It is answered at once.
     Now,
-    /// It waits, and is answered with [`Replied::Waits`] if the node gives up.
+    /// It waits, and is answered with [`QueryResult::Waits`] if the node gives up.
     Watch,
 }
 
 /// Result of a typed query. The first two variants are those of an `Option`.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Replied<R> {
+pub(crate) enum QueryResult<R> {
     /// Never sent.
     Nothing,
     /// The reply to a query without a mode. A key-value store's answer can look like this, too.
@@ -95,6 +95,6 @@ pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
 
 /// Decodes the answer to a typed command.
 #[cfg(any(test, feature = "quic-core"))]
-pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, CodecError> {
+pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<CommandResult<A>, CodecError> {
     codec::decode(answer)
 }

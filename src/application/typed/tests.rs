@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{Done, TYPED, decode_done};
+use super::encoding::{CommandResult, TYPED, decode_done};
 use super::*;
 use crate::application::kv::own_command;
 use crate::application::state_machine::StateMachine;
@@ -64,17 +64,17 @@ fn a_command_waits_for_the_version_that_it_needs() {
         let answer = counter.apply_in(&context(version), &Typed::<Counter>::command(command));
         decode_done::<u64>(&answer).unwrap()
     };
-    assert_eq!(apply(1, &Change::Add(5)), Done::Answer(5));
-    assert_eq!(apply(1, &Change::Reset), Done::TooEarly(1));
-    assert_eq!(apply(1, &Change::Add(1)), Done::Answer(6));
-    assert_eq!(apply(2, &Change::Reset), Done::Answer(0));
+    assert_eq!(apply(1, &Change::Add(5)), CommandResult::Answer(5));
+    assert_eq!(apply(1, &Change::Reset), CommandResult::TooEarly(1));
+    assert_eq!(apply(1, &Change::Add(1)), CommandResult::Answer(6));
+    assert_eq!(apply(2, &Change::Reset), CommandResult::Answer(0));
 }
 
 #[test]
 fn undecodable_and_untyped_commands_change_nothing() {
     let mut counter = Typed::new(Counter(7));
     let unknown = own_command(&[TYPED, 1, 9]);
-    assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(Done::Malformed));
+    assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(CommandResult::Malformed));
     assert_eq!(counter.apply_in(&context(1), b"\x00"), Bytes::new());
     assert_eq!(counter.state(), &Counter(7));
 }
@@ -140,7 +140,7 @@ fn nested(levels: usize) -> Vec<u8> {
     [vec![1; levels], vec![0]].concat()
 }
 
-fn apply_nested(feature_level: u16, levels: usize) -> Done<usize> {
+fn apply_nested(feature_level: u16, levels: usize) -> CommandResult<usize> {
     let command = own_command(&[&[TYPED, 1], &nested(levels)[..]].concat());
     let context = Context::new(LogIndex::new(1), feature_level);
     decode_done(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
@@ -148,16 +148,16 @@ fn apply_nested(feature_level: u16, levels: usize) -> Done<usize> {
 
 #[test]
 fn a_command_or_a_query_that_is_nested_too_deeply_has_no_effect() {
-    assert_eq!(apply_nested(5, 1023), Done::Answer(1023));
-    assert_eq!(apply_nested(5, 1024), Done::Malformed);
-    assert_eq!(apply_nested(5, 1_000_000), Done::Malformed);
+    assert_eq!(apply_nested(5, 1023), CommandResult::Answer(1023));
+    assert_eq!(apply_nested(5, 1024), CommandResult::Malformed);
+    assert_eq!(apply_nested(5, 1_000_000), CommandResult::Malformed);
     assert_eq!(Typed::new(Depth::<false>::default()).query(&nested(1_000_000)), Bytes::new());
 }
 
 #[test]
 fn a_deep_command_that_an_earlier_release_has_applied_keeps_its_result() {
-    assert_eq!(apply_nested(4, 20_000), Done::Answer(20_000));
-    assert_eq!(apply_nested(4, 1_000_000), Done::Malformed, "that one aborted the process");
+    assert_eq!(apply_nested(4, 20_000), CommandResult::Answer(20_000));
+    assert_eq!(apply_nested(4, 1_000_000), CommandResult::Malformed, "that one aborted the process");
 }
 
 #[test]

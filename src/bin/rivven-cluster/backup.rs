@@ -10,7 +10,7 @@ use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 
-use crate::offline::{Place, open};
+use crate::offline::{DataDirOptions, open};
 use crate::output::Failure;
 use crate::{file, values};
 
@@ -25,7 +25,7 @@ use crate::{file, values};
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
-    place: Place,
+    place: DataDirOptions,
     /// File to create; it must not exist. `-` is standard output.
     #[arg(long, value_name = "FILE", value_parser = |text: &str| Ok::<_, String>(PathBuf::from(text)))]
     out: PathBuf,

@@ -31,16 +31,16 @@ pub struct Options {
 
 /// A problem in JSON.
 #[derive(Serialize)]
-pub struct Described {
+pub struct ProblemJson {
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     peer: Option<NodeId>,
     message: String,
 }
 
-impl From<&Problem> for Described {
-    fn from(problem: &Problem) -> Described {
-        Described { kind: problem.kind(), peer: problem.peer(), message: problem.to_string() }
+impl From<&Problem> for ProblemJson {
+    fn from(problem: &Problem) -> ProblemJson {
+        ProblemJson { kind: problem.kind(), peer: problem.peer(), message: problem.to_string() }
     }
 }
 
@@ -64,13 +64,16 @@ struct Member<'a> {
     not_ready: Option<&'a str>,
     can_stop: bool,
     stop_obstacle: Option<String>,
-    problems: Vec<Described>,
+    problems: Vec<ProblemJson>,
 }
 
 impl<'a> From<&'a MemberHealth> for Member<'a> {
     fn from(member: &'a MemberHealth) -> Member<'a> {
-        let alarms =
-            member.alarms.iter().map(|alarm| Described { kind: "alarm", peer: None, message: alarm.clone() });
+        let alarms = member.alarms.iter().map(|alarm| ProblemJson {
+            kind: "alarm",
+            peer: None,
+            message: alarm.clone(),
+        });
         Member {
             node: member.node,
             part: member.part,
@@ -79,7 +82,7 @@ impl<'a> From<&'a MemberHealth> for Member<'a> {
             not_ready: member.not_ready.as_deref(),
             can_stop: member.stop_obstacle.is_none(),
             stop_obstacle: member.stop_obstacle.as_ref().map(ToString::to_string),
-            problems: member.problems.iter().map(Described::from).chain(alarms).collect(),
+            problems: member.problems.iter().map(ProblemJson::from).chain(alarms).collect(),
         }
     }
 }

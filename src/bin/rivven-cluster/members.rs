@@ -133,7 +133,7 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
 
 /// The output of `member list --json`.
 #[derive(Serialize)]
-struct Listed {
+struct MemberList {
     #[serde(flatten)]
     members: Members,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -146,7 +146,7 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
     let pending_joins = if members.leader.is_some() { client.pending_joins().await? } else { Vec::new() };
     client.close();
     if json {
-        return print_json(&Listed { members, pending_joins });
+        return print_json(&MemberList { members, pending_joins });
     }
     print(&members);
     pending_joins.iter().for_each(|join| println!("pending: {join}"));

@@ -13,11 +13,11 @@ use crate::output::{Failure, print_json};
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
-    what: What,
+    what: Artifact,
 }
 
 #[derive(clap::Subcommand)]
-enum What {
+enum Artifact {
     /// Print alert rules for the `rule_files` of Prometheus.
     Alerts {
         /// Name of the Prometheus job that scrapes the nodes.
@@ -30,8 +30,8 @@ enum What {
 
 pub fn monitoring(options: &Options) -> Result<(), Failure> {
     match &options.what {
-        What::Alerts { job } => print!("{}", rules(job)),
-        What::Dashboard => print_json(&dashboard())?,
+        Artifact::Alerts { job } => print!("{}", rules(job)),
+        Artifact::Dashboard => print_json(&dashboard())?,
     }
     Ok(())
 }

@@ -53,11 +53,11 @@ enum Action {
 #[derive(clap::Args)]
 pub struct ExplainOptions {
     #[command(subcommand)]
-    what: What,
+    what: ExplainTarget,
 }
 
 #[derive(clap::Subcommand)]
-enum What {
+enum ExplainTarget {
     /// Show a node's state, heartbeats and gossip status, and what the controller will do next.
     Node {
         #[command(flatten)]
@@ -72,7 +72,7 @@ enum What {
 
 /// Entry of a node in the output of `list --json`.
 #[derive(Serialize)]
-struct Listed<'a> {
+struct NodeRow<'a> {
     node: NodeId,
     replicas: usize,
     leads: usize,
@@ -133,13 +133,13 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
 fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     let partitions =
         |node| metadata.partitions_of(node).filter_map(|partition| metadata.partition(partition));
-    let listed = |(node, record)| Listed {
+    let listed = |(node, record)| NodeRow {
         node,
         replicas: partitions(node).count(),
         leads: partitions(node).filter(|partition| partition.leader == Some(node)).count(),
         record,
     };
-    let nodes: Vec<Listed> = metadata.nodes().map(listed).collect();
+    let nodes: Vec<NodeRow> = metadata.nodes().map(listed).collect();
     if json {
         print_json(&nodes)?;
         return Ok(());
@@ -148,7 +148,7 @@ fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
         "{:>6}  {:<24} {:<12} {:>6} {:>8} {:>6}  state",
         "node", "address", "rack", "weight", "replicas", "leads"
     );
-    for Listed { node, replicas, leads, record } in nodes {
+    for NodeRow { node, replicas, leads, record } in nodes {
         let rack = record.rack.as_deref().unwrap_or("-");
         let address = record.address.as_str();
         let state = describe(record);
@@ -170,7 +170,7 @@ fn describe(record: &NodeRecord) -> String {
 }
 
 pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
-    let What::Node { access, node, json } = &options.what;
+    let ExplainTarget::Node { access, node, json } = &options.what;
     let client = access.client()?;
     let explanation = client.explain(id(*node)?).await?;
     client.close();

@@ -17,7 +17,7 @@ use crate::output::{Failure, print_json};
 
 /// Options that select a data directory.
 #[derive(clap::Args)]
-pub struct Place {
+pub struct DataDirOptions {
     /// Configuration file of the node.
     #[arg(long, value_name = "FILE", default_value = DEFAULT)]
     config: PathBuf,
@@ -37,7 +37,7 @@ fn parse_node(text: &str) -> Result<NodeId, String> {
     id.ok_or_else(|| format!("{text:?} is not a node id: use 1 or more"))
 }
 
-impl Place {
+impl DataDirOptions {
     /// Returns the configuration file, unless the data directory is given instead.
     pub fn config(&self) -> Option<&Path> {
         self.data_dir.is_none().then_some(&self.config)
@@ -90,7 +90,7 @@ pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
 #[derive(clap::Args)]
 pub struct InspectOptions {
     #[command(flatten)]
-    place: Place,
+    place: DataDirOptions,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -190,7 +190,7 @@ fn print(value: &serde_json::Value, indent: &str) {
 #[derive(clap::Args)]
 pub struct VerifyOptions {
     #[command(flatten)]
-    place: Place,
+    place: DataDirOptions,
 }
 
 pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {

@@ -46,7 +46,7 @@ const SHOWN_MAX: usize = 20;
 
 /// Output of `show --json`.
 #[derive(Serialize)]
-struct Shown {
+struct PlanJson {
     active: Option<Active>,
     certificate: Certificate,
     changes: Vec<Change>,
@@ -72,7 +72,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             let planned = manager.plan(more)?;
             if *json {
                 let Plan { changes, certificate } = planned;
-                print_json(&Shown { active, certificate, changes })?;
+                print_json(&PlanJson { active, certificate, changes })?;
             } else {
                 manager.with_metadata(|metadata| print(active.as_ref(), &planned, metadata));
             }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::file::{files_of, settings};
-use crate::health::Described;
+use crate::health::ProblemJson;
 use crate::output::{Failure, print_json};
 
 /// Pause between two attempts.
@@ -80,7 +80,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         health.as_ref().filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
     if options.json {
         let (machine, not_ready) = (machine.as_ref(), ready.as_ref().err().map(ToString::to_string));
-        print_json(&Everything {
+        print_json(&StatusJson {
             status: &status,
             machine,
             ready: ready.is_ok(),
@@ -88,7 +88,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             unreadable_state,
             state_near_limit,
             state_bytes_fetched,
-            problems: problems.iter().map(Described::from).collect(),
+            problems: problems.iter().map(ProblemJson::from).collect(),
         })?;
     } else {
         print(&status);
@@ -134,7 +134,7 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
 
 /// The output with `--json`.
 #[derive(Serialize)]
-struct Everything<'a> {
+struct StatusJson<'a> {
     #[serde(flatten)]
     status: &'a Status,
     /// Missing if the node runs an earlier version, or belongs to no cluster yet.
@@ -153,7 +153,7 @@ struct Everything<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    problems: Vec<Described>,
+    problems: Vec<ProblemJson>,
 }
 
 fn print_machine(machine: &MachineStatus) {

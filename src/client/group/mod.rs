@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::deliveries::Deliveries;
-use self::share::{Share, share};
+use self::share::{Rebalance, share};
 use super::outcome::ClientError;
 use super::position::RecordPosition;
 use crate::application::kv::{
@@ -164,7 +164,7 @@ pub struct Group {
     members: BTreeMap<Bytes, (LogIndex, GroupMember)>,
     seen: LogIndex,
     watch: Watch,
-    share: Option<Share>,
+    share: Option<Rebalance>,
     owned: BTreeMap<u32, Owned>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
     revoked: BTreeMap<u32, Instant>,
@@ -463,7 +463,7 @@ impl Group {
     }
 
     /// Returns the share of this member, and stops reading what is beyond it.
-    fn plan(&mut self) -> Result<&Share, ClientError> {
+    fn plan(&mut self) -> Result<&Rebalance, ClientError> {
         if self.share.is_none() {
             let (joined, own) = self.members.get_mut(&self.own).ok_or(ClientError::LeaseLost)?;
             // The watch may lag behind the transactions of this member.

@@ -9,7 +9,7 @@ use crate::base::primitives::to_usize;
 
 /// What one member has to change.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Share {
+pub(super) struct Rebalance {
     /// Number of partitions that it is to own.
     pub(super) count: usize,
     pub(super) surplus: Vec<u32>,
@@ -18,13 +18,13 @@ pub(super) struct Share {
 }
 
 /// Returns the share of the member at `place`. `owned` has the partitions of all members, the oldest member first.
-pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], place: usize) -> Share {
+pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], place: usize) -> Rebalance {
     let all = to_usize(partitions);
     let count = |place: usize| all / owned.len() + usize::from(place < all % owned.len());
     let lacks = |place: usize| count(place).saturating_sub(owned[place].range(..partitions).count());
     let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();
     let free = (0..partitions).filter(|number| !taken.contains(number));
-    Share {
+    Rebalance {
         count: count(place),
         surplus: owned[place].iter().skip(count(place) - lacks(place)).copied().collect(),
         free: free.skip((0..place).map(lacks).sum()).take(lacks(place)).collect(),

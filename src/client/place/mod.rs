@@ -94,7 +94,7 @@ pub enum Rule {
 }
 
 /// What a participant has to wait for.
-enum Turn {
+enum WaitCondition {
     Now,
     /// Until this key is deleted.
     After(Bytes),
@@ -108,20 +108,20 @@ impl Rule {
     }
 
     /// Judges the queue, in its order. `own` is the index of the participant.
-    fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> Turn {
-        let waits_unless = |goes_on: bool| if goes_on { Turn::Now } else { Turn::News };
+    fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> WaitCondition {
+        let waits_unless = |goes_on: bool| if goes_on { WaitCondition::Now } else { WaitCondition::News };
         match self {
             // Each waits for the one before, so that a release wakes only one.
-            Rule::First => {
-                own.checked_sub(1).map_or(Turn::Now, |before| Turn::After(entries[before].0.clone()))
-            }
+            Rule::First => own
+                .checked_sub(1)
+                .map_or(WaitCondition::Now, |before| WaitCondition::After(entries[before].0.clone())),
             Rule::Shared => {
                 let alone = entries[..own].iter().rfind(|(key, entry)| !shares(key, entry));
-                alone.map_or(Turn::Now, |(key, _)| Turn::After(key.clone()))
+                alone.map_or(WaitCondition::Now, |(key, _)| WaitCondition::After(key.clone()))
             }
             Rule::Permits(count) => waits_unless(own < count),
             Rule::Participants(count) => waits_unless(entries.len() >= count),
-            Rule::Always => Turn::Now,
+            Rule::Always => WaitCondition::Now,
         }
     }
 }
@@ -408,21 +408,21 @@ impl Place {
         let own = self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
         let is_barrier = matches!(self.rule, Rule::Participants(_));
         let (range, reads_again) = match self.rule.judge(&self.entries, own) {
-            Turn::Now if is_barrier => {
+            WaitCondition::Now if is_barrier => {
                 self.last = self.entries.iter().map(|(_, entry)| entry.created).max();
                 self.state = State::Opens(seen);
                 return Ok(());
             }
-            Turn::Now => {
+            WaitCondition::Now => {
                 self.state = State::GoesOn;
                 return Ok(());
             }
-            Turn::News if is_barrier => {
+            WaitCondition::News if is_barrier => {
                 self.state = State::ReadsOpened(seen);
                 return Ok(());
             }
-            Turn::After(before) => (kv::Range::key(before), true),
-            Turn::News => (kv::Range::prefix(self.prefix.clone()), false),
+            WaitCondition::After(before) => (kv::Range::key(before), true),
+            WaitCondition::News => (kv::Range::prefix(self.prefix.clone()), false),
         };
         self.state = State::Waits { watch: WatchPosition::new(range, seen), reads_again };
         Ok(())

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::application::state_machine::{ApplyError, Context, RulesInForce, StateMachine};
 use crate::base::id::LogIndex;
-use crate::cluster_state::session::{Call, Note};
+use crate::cluster_state::session::{Call, ControlEntry};
 
 /// A call that changes the state machine.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +25,10 @@ impl<'a> Effect<'a> {
         match call {
             Call::Execute(.., command) => Some(Effect::Command(command)),
             Call::Ended(session) => Some(Effect::SessionEnd(session)),
-            Call::Note(Note::InForce(rules)) => (context.version != before).then_some(Effect::Raise(rules)),
-            Call::Note(Note::Timer) => Some(Effect::Timer),
+            Call::Note(ControlEntry::InForce(rules)) => {
+                (context.version != before).then_some(Effect::Raise(rules))
+            }
+            Call::Note(ControlEntry::Timer) => Some(Effect::Timer),
             Call::Note(_) => None,
         }
     }

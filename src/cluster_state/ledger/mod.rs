@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::effect::Effect;
-pub(crate) use self::rehearsal::Rehearsal;
+pub(crate) use self::rehearsal::DryRun;
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
@@ -27,7 +27,7 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::session::{
-    Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
+    Applied, Call, ClusterTime, ControlEntry, LEASES, Sessions, commands_only, time_of_cluster_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
 use crate::raft::{Change, Entry, Position};
@@ -160,11 +160,11 @@ impl ClusterState {
             if !activate(rules, wanted) {
                 return Bytes::new();
             }
-            if let Call::Note(Note::Enroll(change)) = wanted {
+            if let Call::Note(ControlEntry::Enroll(change)) = wanted {
                 self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Note(Note::Identify(id)) = wanted {
+            } else if let Call::Note(ControlEntry::Identify(id)) = wanted {
                 self.id.get_or_insert(*id);
-            } else if let Call::Note(Note::Access(change)) = wanted {
+            } else if let Call::Note(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
             }
             call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
@@ -308,7 +308,7 @@ fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
 
 /// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
 fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
-    let Call::Note(Note::InForce(next)) = call else { return true };
+    let Call::Note(ControlEntry::InForce(next)) = call else { return true };
     let is_next = is_next(rules.as_ref(), next);
     if is_next {
         *rules = Some(next.clone());
@@ -448,7 +448,8 @@ mod tests {
         let mut at = Position { index: LogIndex::new(1), term: Term::new(2) };
         let command =
             crate::cluster_state::session::Proposal::Command("x".into()).seal(ClusterTime::default());
-        let raise = |version| Note::InForce(RulesInForce::new("store", version)).seal(ClusterTime::default());
+        let raise =
+            |version| ControlEntry::InForce(RulesInForce::new("store", version)).seal(ClusterTime::default());
         for entry in [&command, &raise(1), &command, &raise(2), &raise(2), &command, &raise(1)] {
             at.index = at.index.next();
             state.apply_to(at, entry, &mut machine);

@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use super::{ClusterState, Effect, activate, context_of, version_of};
 use crate::application::state_machine::{Context, RulesInForce};
-use crate::cluster_state::session::{Applied, Call, Note, Sessions};
+use crate::cluster_state::session::{Applied, Call, ControlEntry, Sessions};
 use crate::partition::metadata::Outcome;
 use crate::raft::Entry;
 
 /// A copy of the parts of the cluster state that decide which calls the state machine gets.
-pub(crate) struct Rehearsal {
+pub(crate) struct DryRun {
     sessions: Sessions,
     rules: Option<RulesInForce>,
     level: u16,
@@ -17,13 +17,13 @@ pub(crate) struct Rehearsal {
 
 impl ClusterState {
     /// Returns a copy that shares its memory with this state.
-    pub(crate) fn rehearsal(&self) -> Rehearsal {
+    pub(crate) fn rehearsal(&self) -> DryRun {
         let (sessions, rules) = (self.sessions.clone(), self.rules.clone());
-        Rehearsal { sessions, rules, level: self.metadata.feature_level() }
+        DryRun { sessions, rules, level: self.metadata.feature_level() }
     }
 }
 
-impl Rehearsal {
+impl DryRun {
     /// Applies an entry as [`ClusterState::apply_by`] does, and passes its effects to `perform`.
     ///
     /// Returns whether another entry may follow. None may after one that can change the feature level or halt the node,
@@ -37,7 +37,10 @@ impl Rehearsal {
         let (rules, level, mut is_last) = (&mut self.rules, self.level, false);
         let before = version_of(rules.as_ref());
         let call = |time, call: Call<'_>| {
-            is_last |= matches!(call, Call::Note(Note::InForce(_) | Note::Mark { .. } | Note::Audit));
+            is_last |= matches!(
+                call,
+                Call::Note(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit)
+            );
             if !activate(rules, call) {
                 return Bytes::new();
             }

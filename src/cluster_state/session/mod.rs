@@ -72,7 +72,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::lookahead::Lookahead;
-pub(crate) use self::note::Note;
+pub(crate) use self::note::ControlEntry;
 pub(crate) use self::stamp::Stamp;
 use crate::application::access::Principal;
 use crate::base::id::{LogIndex, NodeId};
@@ -184,7 +184,7 @@ enum Record<'a> {
     /// Only advances the time. Needs feature level [`LEASES`].
     Time(ClusterTime),
     /// A control entry, which is not passed to the state machine as a command. Needs feature level [`SESSIONS_END`].
-    Note(ClusterTime, Note),
+    Note(ClusterTime, ControlEntry),
     // The next first byte is that of a `Stamp`, which a record follows.
 }
 
@@ -370,7 +370,7 @@ pub(crate) enum Call<'a> {
     /// A command must be applied, with its session and its caller if it has them.
     Execute(Option<LogIndex>, Option<&'a Principal>, &'a [u8]),
     /// The entry is a control entry.
-    Note(&'a Note),
+    Note(&'a ControlEntry),
 }
 
 /// Returns a function for [`Sessions::apply_by`] that passes on the command and ignores the end of sessions.

@@ -12,7 +12,7 @@ use crate::cluster_state::enrollment;
 
 /// A control entry, as opposed to a command for the state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Note {
+pub(crate) enum ControlEntry {
     /// Activates this name and version of the state machine.
     InForce(RulesInForce),
     /// All nodes compute hashes here.
@@ -55,14 +55,14 @@ pub(crate) enum Note {
     Access(Box<access::Change>),
 }
 
-impl Note {
+impl ControlEntry {
     /// Encodes the entry that a leader appends at `time`.
     pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
         codec::encode(&Record::Note(time, self)).into()
     }
 
     /// Returns the note in an entry, if there is one.
-    pub(crate) fn read(entry: &[u8]) -> Option<Note> {
+    pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
         // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
         if entry.first() != Some(&KIND) {
             return None;
@@ -88,10 +88,10 @@ mod tests {
 
     #[test]
     fn a_note_is_found_by_its_first_byte() {
-        let note = Note::Mark { with_state: true };
+        let note = ControlEntry::Mark { with_state: true };
         let sealed = note.clone().seal(ClusterTime::default());
         assert_eq!(sealed[0], KIND);
-        assert_eq!(Note::read(&sealed), Some(note));
-        assert_eq!(Note::read(&super::super::seal_time(ClusterTime::default())), None);
+        assert_eq!(ControlEntry::read(&sealed), Some(note));
+        assert_eq!(ControlEntry::read(&super::super::seal_time(ClusterTime::default())), None);
     }
 }

@@ -163,7 +163,7 @@ fn command_overtaken_by_4_mib_of_responses_needs_a_new_sequence_number() {
 
 /// What the state machine learns from the log.
 #[derive(Debug, Eq, PartialEq)]
-enum Learned {
+enum MachineCall {
     Ended(LogIndex),
     Executed(Option<LogIndex>, Bytes),
 }
@@ -173,7 +173,7 @@ struct Leases {
     level: u16,
     sessions: Sessions,
     index: u64,
-    learned: Vec<Learned>,
+    learned: Vec<MachineCall>,
 }
 
 impl Leases {
@@ -190,9 +190,9 @@ impl Leases {
             (at, entry),
             |_, call| {
                 let (news, answer) = match call {
-                    Call::Ended(session) => (Learned::Ended(session), ""),
+                    Call::Ended(session) => (MachineCall::Ended(session), ""),
                     Call::Execute(session, _, command) => {
-                        (Learned::Executed(session, Bytes::copy_from_slice(command)), "executed")
+                        (MachineCall::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
                     Call::Note(_) => unreachable!("no test of sessions appends one"),
                 };
@@ -247,7 +247,7 @@ fn an_empty_command_renews_a_lease_and_does_nothing_else() {
     let Applied::Answered { at, answer, is_new: true } = executed else { panic!("{executed:?}") };
     let again = leases.apply(9_000, &once(session, 1, 1));
     assert_eq!(again, Applied::Answered { at, answer, is_new: false }, "the answer is still stored");
-    assert_eq!(leases.learned, [Learned::Executed(Some(session), "count".into())]);
+    assert_eq!(leases.learned, [MachineCall::Executed(Some(session), "count".into())]);
     leases.apply(18_999, &empty(session, 3, 3));
     assert_eq!((leases.pass(28_998), leases.pass(28_999)), (1, 0));
     assert_eq!(leases.apply(28_999, &empty(session, 4, 4)), Applied::Expired);
@@ -260,7 +260,7 @@ fn one_entry_expires_a_bounded_number_of_leases_and_later_entries_the_rest() {
     assert_eq!(leases.sessions.next_end(), Some(ClusterTime(10_000)));
     assert_eq!(leases.pass(9_999), 2 * ENDED_AT_ONCE + 1);
     assert_eq!([0; 4].map(|_| leases.pass(10_000)), [ENDED_AT_ONCE + 1, 1, 0, 0]);
-    assert_eq!(leases.learned, sessions.into_iter().map(Learned::Ended).collect::<Vec<_>>());
+    assert_eq!(leases.learned, sessions.into_iter().map(MachineCall::Ended).collect::<Vec<_>>());
     assert_eq!(leases.sessions.next_end(), None);
 }
 
@@ -275,7 +275,7 @@ fn expired_lease_awaiting_removal_is_not_renewed() {
     assert_eq!(leases.sessions.count(), 2);
     leases.learned.clear();
     assert_eq!(leases.apply(10_000, &once(first, 1, 1)), Applied::Expired);
-    assert_eq!(leases.learned, [Learned::Ended(first), Learned::Ended(last)], "nothing is executed");
+    assert_eq!(leases.learned, [MachineCall::Ended(first), MachineCall::Ended(last)], "nothing is executed");
 }
 
 #[test]
@@ -286,10 +286,10 @@ fn state_machine_is_notified_of_lease_expiry_before_the_command_is_applied() {
     leases.apply(10_000, &once(lasting, 1, 1));
     leases.apply(20_000, &plain("next"));
     let expected = [
-        Learned::Ended(ended),
-        Learned::Executed(Some(lasting), "count".into()),
-        Learned::Ended(lasting),
-        Learned::Executed(None, "next".into()),
+        MachineCall::Ended(ended),
+        MachineCall::Executed(Some(lasting), "count".into()),
+        MachineCall::Ended(lasting),
+        MachineCall::Executed(None, "next".into()),
     ];
     assert_eq!(leases.learned, expected);
 }
@@ -310,7 +310,7 @@ fn below_level_3_sessions_expire_all_at_once_without_notification() {
     let executed = [(Some(first), ""), (None, "next"), (None, "last")];
     assert_eq!(
         sessions.learned,
-        executed.map(|(session, command)| Learned::Executed(session, command.into()))
+        executed.map(|(session, command)| MachineCall::Executed(session, command.into()))
     );
 }
 
@@ -322,7 +322,7 @@ fn existing_sessions_become_leases_when_the_feature_level_is_raised() {
     leases.level = LEASES;
     leases.apply(5_000, &empty(session, 1, 1));
     assert_eq!((leases.pass(14_999), leases.pass(15_000)), (1, 0));
-    assert_eq!(leases.learned, [Learned::Ended(session)]);
+    assert_eq!(leases.learned, [MachineCall::Ended(session)]);
 }
 
 /// As many sessions as there can be. The last one ends first.
@@ -342,7 +342,7 @@ fn at_level_3_a_full_table_evicts_the_lease_that_expires_first() {
     let mut leases = full(LEASES);
     leases.open(0, 1);
     assert_eq!(leases.sessions.count(), LEASES_MAX);
-    assert_eq!(leases.learned, [Learned::Ended(LogIndex::new(LEASES_MAX.try_into().unwrap()))]);
+    assert_eq!(leases.learned, [MachineCall::Ended(LogIndex::new(LEASES_MAX.try_into().unwrap()))]);
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn from_level_4_a_full_table_rejects_new_sessions() {
     assert_eq!(leases.apply(0, &open), Applied::Expired);
     assert_eq!((leases.sessions.count(), &leases.learned[..]), (LEASES_MAX, &[][..]));
     leases.apply(0, &empty(LogIndex::new(7), Ticket::END, 0));
-    assert_eq!(leases.learned, [Learned::Ended(LogIndex::new(7))]);
+    assert_eq!(leases.learned, [MachineCall::Ended(LogIndex::new(7))]);
     leases.open(0, 1);
 }
 

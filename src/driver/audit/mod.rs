@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
-use crate::cluster_state::enrollment::{Answer, Change, Order, shown_id, token_id};
+use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
 use crate::cluster_state::session::Proposal;
 use crate::node::exported::ExportRequest;
 use crate::node::extension::exchange::Direction;
@@ -240,10 +240,10 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
             failed(&extension::decode::<crate::application::access::PolicyError>(answer)?)
         }
         Reply::Answer { answer, .. } if kind == Logged::Enrollment => match extension::decode(answer)? {
-            Answer::NeedsProof => return None,
-            Answer::Pending => "pending".to_owned(),
-            Answer::Refused(refusal) => failed(&refusal),
-            Answer::Admitted(node, ..) => format!("admitted as node {node}"),
+            EnrollmentResponse::NeedsProof => return None,
+            EnrollmentResponse::Pending => "pending".to_owned(),
+            EnrollmentResponse::Refused(refusal) => failed(&refusal),
+            EnrollmentResponse::Admitted(node, ..) => format!("admitted as node {node}"),
             _ => "done".to_owned(),
         },
         _ => "done".to_owned(),
@@ -309,7 +309,7 @@ fn describe_extension(request: NodeRequest) -> (Cow<'static, str>, Logged) {
         NodeRequest::Policy => ("read the access policy".into(), Logged::Plain),
         NodeRequest::ChangePolicy(change) => (text(TEXT_BYTES_MAX, change).into(), Logged::PolicyChange),
         // A signer polls for these, and a join is logged with the address of the joining node.
-        NodeRequest::Enroll(Order::Uncertified | Order::Preview(_)) => {
+        NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             ("read the joins".into(), Logged::Nothing)
         }
         NodeRequest::Enroll(order) => (describe_enrollment(order).into(), Logged::Enrollment),
@@ -318,17 +318,19 @@ fn describe_extension(request: NodeRequest) -> (Cow<'static, str>, Logged) {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "no caller may send the others")]
-fn describe_enrollment(order: Order) -> String {
+fn describe_enrollment(order: EnrollmentRequest) -> String {
     match order {
-        Order::Change(Change::Create { key, uses, lifetime, .. }) => {
+        EnrollmentRequest::Change(Change::Create { key, uses, lifetime, .. }) => {
             format!("create token {} for {uses} nodes and {} s", token_id(&key), lifetime.as_secs())
         }
-        Order::Change(Change::Revoke(id)) => format!("revoke token {}", shown_id(&id)),
-        Order::Change(Change::Certify(node, _)) => format!("store the certificate of node {node}"),
-        Order::Admit(newcomer) | Order::AdmitProved(newcomer, _) => {
+        EnrollmentRequest::Change(Change::Revoke(id)) => format!("revoke token {}", shown_id(&id)),
+        EnrollmentRequest::Change(Change::Certify(node, _)) => {
+            format!("store the certificate of node {node}")
+        }
+        EnrollmentRequest::Admit(newcomer) | EnrollmentRequest::AdmitProved(newcomer, _) => {
             format!("admit {} with token {}", newcomer.address, token_id(&newcomer.token))
         }
-        Order::Tokens => "list the tokens".to_owned(),
+        EnrollmentRequest::Tokens => "list the tokens".to_owned(),
         _ => "internal request".to_owned(),
     }
 }

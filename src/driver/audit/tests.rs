@@ -24,6 +24,6 @@ async fn many_callers_use_bounded_memory() {
 fn text_stays_on_one_line_and_has_no_token() {
     assert_eq!(text(100, "a\n\u{1b}[2Jü"), r"a\n\u{1b}[2Jü");
     assert_eq!(text(3, "abcdef"), "abc…");
-    let revoke = Order::Change(Change::Revoke("rivven1-prod-0123456789abcdef".to_owned()));
+    let revoke = EnrollmentRequest::Change(Change::Revoke("rivven1-prod-0123456789abcdef".to_owned()));
     assert_eq!(describe(&NodeRequest::Enroll(revoke).into()).0, "revoke token (not an ID)");
 }

@@ -48,7 +48,7 @@ pub enum Completion {
 }
 
 /// Operation for the storage thread.
-pub(super) enum Order {
+pub(super) enum StorageCommand {
     Write(WriteBatch),
     Read(ReadId, Read),
     Save(Snapshot),
@@ -61,7 +61,7 @@ pub(super) enum Order {
 #[derive(Default)]
 struct Queue {
     /// Batches and snapshots, in order.
-    writes: VecDeque<Order>,
+    writes: VecDeque<StorageCommand>,
     /// Reads, each with the number of writes that were queued before it.
     reads: VecDeque<(u64, ReadId, Read)>,
     begun: u64,
@@ -71,14 +71,14 @@ struct Queue {
 }
 
 impl Queue {
-    fn push(&mut self, order: Order) {
+    fn push(&mut self, order: StorageCommand) {
         match order {
-            Order::Read(id, read) => self.reads.push_back((self.begun, id, read)),
-            write @ (Order::Write(_)
-            | Order::Save(_)
-            | Order::CheckRoom(_)
-            | Order::Upkeep(..)
-            | Order::VerifyAtNextStart) => {
+            StorageCommand::Read(id, read) => self.reads.push_back((self.begun, id, read)),
+            write @ (StorageCommand::Write(_)
+            | StorageCommand::Save(_)
+            | StorageCommand::CheckRoom(_)
+            | StorageCommand::Upkeep(..)
+            | StorageCommand::VerifyAtNextStart) => {
                 self.begun += 1;
                 self.writes.push_back(write);
             }
@@ -86,11 +86,11 @@ impl Queue {
     }
 
     /// Takes the next operation, alternating between writes and reads.
-    fn take(&mut self) -> Option<Order> {
+    fn take(&mut self) -> Option<StorageCommand> {
         let is_turn = self.has_written || self.writes.is_empty();
         self.has_written = false;
         if let Some((_, id, read)) = self.reads.pop_front_if(|(before, ..)| is_turn && *before <= self.done) {
-            return Some(Order::Read(id, read));
+            return Some(StorageCommand::Read(id, read));
         }
         let write = self.writes.pop_front()?;
         self.done += 1;
@@ -134,7 +134,7 @@ impl StorageThread {
         Ok((StorageThread(shared), gone))
     }
 
-    pub(super) fn order(&self, order: Order) {
+    pub(super) fn order(&self, order: StorageCommand) {
         self.0.state().push(order);
         self.0.has_changed.notify_one();
     }
@@ -142,7 +142,7 @@ impl StorageThread {
     /// Queues a write, and lets the current thread perform it if that thread may block and the disk is fast.
     pub(super) fn write_here_if_fast(&self, batch: WriteBatch) {
         let mut state = self.0.state();
-        state.push(Order::Write(batch));
+        state.push(StorageCommand::Write(batch));
         // After a pause, the storage thread has to wake up in any case, to schedule its maintenance.
         let is_ready = |store: &Store| store.tidiness == Ok(true) && store.slow_writes < SLOW_WRITES;
         let is_ready = state.store.as_ref().is_some_and(is_ready);
@@ -162,7 +162,7 @@ impl Drop for StorageThread {
 }
 
 impl State {
-    fn push(&mut self, order: Order) {
+    fn push(&mut self, order: StorageCommand) {
         if !self.has_panicked {
             self.queue.push(order);
         }
@@ -205,7 +205,8 @@ impl Shared {
     /// Performs a write in place of the storage thread, unless that has begun it or has other operations.
     fn write_here(self: Arc<Shared>) -> runtime::Report {
         let state = self.state();
-        let is_alone = state.waiting() == 1 && matches!(state.queue.writes.front(), Some(Order::Write(_)));
+        let is_alone =
+            state.waiting() == 1 && matches!(state.queue.writes.front(), Some(StorageCommand::Write(_)));
         let completion = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
         let state = self.state();
         if state.waiting() > 0 || state.is_closed || state.has_panicked {
@@ -255,24 +256,26 @@ struct Store {
 
 impl Store {
     /// Performs an operation, or a step of maintenance if there is none.
-    fn perform(&mut self, order: Option<Order>) -> Option<Completion> {
+    fn perform(&mut self, order: Option<StorageCommand>) -> Option<Completion> {
         let Store { storage, tidiness, slow_writes, .. } = self;
         match order {
-            Some(Order::Write(batch)) => {
+            Some(StorageCommand::Write(batch)) => {
                 let began = Instant::now();
                 let written = tidiness.clone().and_then(|_| storage.write(&batch));
                 *slow_writes = if began.elapsed() > FAST_WRITE { slow_writes.saturating_add(1) } else { 0 };
                 *tidiness = written.clone().map(|()| true);
                 return Some(Completion::Written(batch.id, written));
             }
-            Some(Order::Read(id, read)) => return Some(Completion::Read(id, storage.read(&read))),
-            Some(Order::Save(snapshot)) => return Some(Completion::Saved(storage.save(&snapshot))),
-            Some(Order::CheckRoom(result)) => _ = result.send(tidiness.is_ok() && storage.regains_room()),
-            Some(Order::Upkeep(task, result)) => {
+            Some(StorageCommand::Read(id, read)) => return Some(Completion::Read(id, storage.read(&read))),
+            Some(StorageCommand::Save(snapshot)) => return Some(Completion::Saved(storage.save(&snapshot))),
+            Some(StorageCommand::CheckRoom(result)) => {
+                _ = result.send(tidiness.is_ok() && storage.regains_room())
+            }
+            Some(StorageCommand::Upkeep(task, result)) => {
                 let done = tidiness.clone().and_then(|_| storage.upkeep(&task));
                 *tidiness = done.map(|done| _ = result.send(done)).map(|()| true);
             }
-            Some(Order::VerifyAtNextStart) => storage.verify_at_next_start(),
+            Some(StorageCommand::VerifyAtNextStart) => storage.verify_at_next_start(),
             None => *tidiness = storage.tidy(),
         }
         None

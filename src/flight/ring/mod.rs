@@ -29,7 +29,7 @@ use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
 
 /// A [`Step`] in the form in which the ring stores it.
 #[derive(Deserialize, Serialize)]
-enum Kept<'a> {
+enum StoredStep<'a> {
     Input(Instant, Cow<'a, Input>),
     Timeout(Instant),
     Output(Digest),
@@ -56,7 +56,7 @@ struct Blocks {
 }
 
 impl Blocks {
-    fn push(&mut self, step: &Kept<'_>) {
+    fn push(&mut self, step: &StoredStep<'_>) {
         if self.current.len() >= BLOCK_BYTES {
             let next = self.free.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
             self.full.push(core::mem::replace(&mut self.current, next));
@@ -165,10 +165,10 @@ impl Ring {
     pub fn input(&mut self, now: Instant, input: &Input) {
         self.has_received |= matches!(input, Input::Message { message: Message::Transfer(part @ SnapshotMessage::Part { .. }), .. } if StateMessage::of(part).is_none());
         let Input::SnapshotBuilt(state) = input else {
-            return self.push(&Kept::Input(now, Cow::Borrowed(input)));
+            return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };
         self.shared.push(state.clone());
-        self.push(&Kept::Built(now));
+        self.push(&StoredStep::Built(now));
         if let Some(newer) = &mut self.newer {
             newer.built.push(state.clone());
         }
@@ -176,7 +176,7 @@ impl Ring {
 
     /// Records a timeout. Call this before the node handles it.
     pub fn timeout(&mut self, now: Instant) {
-        self.push(&Kept::Timeout(now));
+        self.push(&StoredStep::Timeout(now));
     }
 
     /// Records an output of the node.
@@ -190,7 +190,7 @@ impl Ring {
         }
         if self.newer.is_some() {
             let digest = self.digests.of(output);
-            self.push(&Kept::Output(digest));
+            self.push(&StoredStep::Output(digest));
         }
     }
 
@@ -203,7 +203,7 @@ impl Ring {
             return;
         };
         if !core::mem::replace(&mut self.is_settled, true) {
-            newer.steps.push(&Kept::Settled);
+            newer.steps.push(&StoredStep::Settled);
         }
         newer.released = newer.released.saturating_add(released);
         let length = newer.steps.length;
@@ -221,7 +221,7 @@ impl Ring {
     /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
     pub fn said<S>(&mut self, node: &Node<S>) {
         for said in node.take_said() {
-            self.push(&Kept::Said(said));
+            self.push(&StoredStep::Said(said));
         }
     }
 
@@ -277,7 +277,7 @@ impl Ring {
         true
     }
 
-    fn push(&mut self, step: &Kept<'_>) {
+    fn push(&mut self, step: &StoredStep<'_>) {
         if let Some(newer) = &mut self.newer {
             newer.steps.push(step);
             self.is_settled = false;
@@ -339,17 +339,19 @@ impl Iterator for Steps {
             (self.block, self.read) = (self.blocks.next()?, 0);
         }
         let rest = &self.block[self.read..];
-        let read = codec::decode_prefix::<Kept<'_>>(rest);
+        let read = codec::decode_prefix::<StoredStep<'_>>(rest);
         debug_assert!(read.is_ok(), "what was written can be read");
         let (kept, length) = read.ok()?;
         self.read += length;
         Some(match kept {
-            Kept::Input(now, input) => Step::Input(now, input.into_owned()),
-            Kept::Timeout(now) => Step::Timeout(now),
-            Kept::Output(digest) => Step::Output(digest),
-            Kept::Settled => Step::Settled,
-            Kept::Said(said) => Step::Said(said),
-            Kept::Built(now) => Step::Input(now, Input::SnapshotBuilt(self.built.next().unwrap_or_default())),
+            StoredStep::Input(now, input) => Step::Input(now, input.into_owned()),
+            StoredStep::Timeout(now) => Step::Timeout(now),
+            StoredStep::Output(digest) => Step::Output(digest),
+            StoredStep::Settled => Step::Settled,
+            StoredStep::Said(said) => Step::Said(said),
+            StoredStep::Built(now) => {
+                Step::Input(now, Input::SnapshotBuilt(self.built.next().unwrap_or_default()))
+            }
         })
     }
 }

@@ -15,7 +15,7 @@ fn steps_span_blocks_in_order_and_blocks_are_reused() {
     let step = |place: usize| Input::SnapshotBuilt(vec![7; place * 20_011 % (3 * BLOCK_BYTES)].into());
     let written = |mut blocks: Blocks| {
         for place in 0..40 {
-            blocks.push(&Kept::Input(Instant::ORIGIN, Cow::Owned(step(place))));
+            blocks.push(&StoredStep::Input(Instant::ORIGIN, Cow::Owned(step(place))));
         }
         blocks
     };

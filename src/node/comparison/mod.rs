@@ -27,16 +27,16 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::context::Context;
-use super::executor::calls::Examination;
+use super::executor::calls::HashOptions;
 use super::part::Part;
-use super::rules::Programs;
+use super::rules::BinaryVersions;
 use super::{Difference, Event};
 use crate::application::state_machine::Hashes;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::{Note, SESSIONS_END};
+use crate::cluster_state::session::{ControlEntry, SESSIONS_END};
 use crate::raft::{self, SoftState};
 
 /// Time between a command and the next mark.
@@ -102,9 +102,9 @@ impl Comparison {
     }
 
     /// Returns the conditions under which the state is encoded at the next mark.
-    pub(super) fn examination(&self, cx: &Context) -> Examination {
+    pub(super) fn examination(&self, cx: &Context) -> HashOptions {
         let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
-        Examination {
+        HashOptions {
             version: cx.cluster_state.version(),
             bytes_max: state_bytes_max(),
             if_small,
@@ -140,7 +140,7 @@ impl Comparison {
     pub(super) fn note_hashes(
         &mut self,
         cx: &mut Context,
-        programs: &Programs,
+        programs: &BinaryVersions,
         mark: LogIndex,
         hashes: Hashes,
     ) {
@@ -156,7 +156,7 @@ impl Comparison {
     pub(super) fn compare_hashes(
         &mut self,
         cx: &mut Context,
-        programs: &Programs,
+        programs: &BinaryVersions,
         leader: NodeId,
         supported: (u16, u16),
         mark: LogIndex,
@@ -177,7 +177,7 @@ impl Comparison {
     pub(super) fn report(
         &mut self,
         cx: &mut Context,
-        programs: &Programs,
+        programs: &BinaryVersions,
         (leader, supported): (NodeId, (u16, u16)),
         (after, until): (Option<LogIndex>, LogIndex),
     ) {
@@ -199,11 +199,11 @@ impl Comparison {
 }
 
 /// Puts the hashes of this node at a mark or an audit into the log, if it leads.
-pub(super) fn publish(cx: &mut Context, programs: &Programs, mark: LogIndex, hashes: Hashes) {
+pub(super) fn publish(cx: &mut Context, programs: &BinaryVersions, mark: LogIndex, hashes: Hashes) {
     if cx.leads() {
         let versions = programs.own.versions();
         let versions = (*versions.start(), *versions.end());
-        let note = Note::Compare { node: cx.config.id, versions, mark, hashes };
+        let note = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
         cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
     }
 }
@@ -217,8 +217,9 @@ impl Part for Comparison {
         if self.marks_at.take_if(|due| *due <= cx.now).is_none() {
             return;
         }
-        let note =
-            Note::Mark { with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()) };
+        let note = ControlEntry::Mark {
+            with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()),
+        };
         cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
     }
 

@@ -51,7 +51,7 @@ pub(in crate::node) struct Services {
 }
 
 /// The result of a query.
-pub(in crate::node) enum Found {
+pub(in crate::node) enum QueryOutcome {
     /// Its answer.
     Answer(Bytes),
     /// It waits for a key with this prefix.
@@ -67,14 +67,15 @@ pub(in crate::node) fn query(
     context: &QueryContext,
     query: &[u8],
     services: Services,
-) -> Found {
+) -> QueryOutcome {
     let find = || {
         let may_wait = services.holds && context.seen.is_none();
-        let waits = || may_wait.then(|| machine.waits_for(query))?.map(Found::Waits);
-        let later = || services.runs_jobs.then(|| machine.freeze_query(context, query))?.map(Found::Later);
-        waits().or_else(later).unwrap_or_else(|| Found::Answer(machine.query_in(context, query)))
+        let waits = || may_wait.then(|| machine.waits_for(query))?.map(QueryOutcome::Waits);
+        let later =
+            || services.runs_jobs.then(|| machine.freeze_query(context, query))?.map(QueryOutcome::Later);
+        waits().or_else(later).unwrap_or_else(|| QueryOutcome::Answer(machine.query_in(context, query)))
     };
-    catch_panic(find).unwrap_or_else(Found::Panicked)
+    catch_panic(find).unwrap_or_else(QueryOutcome::Panicked)
 }
 
 /// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
@@ -84,7 +85,7 @@ pub(in crate::node) fn grows(machine: &impl StateMachine, command: &[u8]) -> boo
 
 /// The conditions under which a state is encoded and hashed at a mark.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Examination {
+pub(in crate::node) struct HashOptions {
     pub(in crate::node) version: u16,
     /// Size up to which the state is hashed, in bytes.
     pub(in crate::node) bytes_max: usize,
@@ -95,19 +96,19 @@ pub(in crate::node) struct Examination {
 }
 
 /// What was found at a mark.
-pub(in crate::node) struct Examined {
+pub(in crate::node) struct HashOutcome {
     /// Length of the state, if it was encoded.
     pub(in crate::node) length: Option<usize>,
     /// Hash of the state if it is small, or the reason why it cannot be read back.
     pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
 }
 
-pub(in crate::node) fn examine(machine: &impl StateMachine, examination: Examination) -> Examined {
-    let Examination { version, bytes_max, if_small, if_unknown } = examination;
+pub(in crate::node) fn examine(machine: &impl StateMachine, examination: HashOptions) -> HashOutcome {
+    let HashOptions { version, bytes_max, if_small, if_unknown } = examination;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
     let mut length = None;
     if !is_large.map_or(if_unknown, |is_large| if_small && !is_large) {
-        return Examined { length, hash: Ok(None) };
+        return HashOutcome { length, hash: Ok(None) };
     }
     let hash = read_back::encode(|| machine.snapshot()).and_then(|state| {
         effort::spend(to_u64(state.len() / 1024));
@@ -118,7 +119,7 @@ pub(in crate::node) fn examine(machine: &impl StateMachine, examination: Examina
         // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
         read_back::verify(verifier(machine), version, &state).map(|()| Some(xxh3_64(&state)))
     });
-    Examined { length, hash }
+    HashOutcome { length, hash }
 }
 
 /// A copy of a state, with the function that checks its encoding. The error is the message of a panic.

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Query;
-use super::calls::{self, Examination, Examined, Found, Services, Unrestored};
-use super::loan::{Lend, Shelf, lend};
+use super::calls::{self, HashOptions, HashOutcome, QueryOutcome, Services, Unrestored};
+use super::loan::{Lend, ReturnSlot, lend};
 use super::task::{self, Results, Task};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::stored::RowHasher;
@@ -34,7 +34,7 @@ pub(crate) enum Signal {
 
 /// The bytes that a client wants to pass to the state machine.
 #[derive(Clone, Copy)]
-pub(in crate::node) enum Asked<'a> {
+pub(in crate::node) enum ClientPayload<'a> {
     Command(&'a [u8]),
     Query(&'a [u8]),
 }
@@ -43,7 +43,7 @@ pub(in crate::node) enum Asked<'a> {
 pub(in crate::node) struct Host<S> {
     /// Empty while the state machine is lent.
     machine: OnceCell<S>,
-    shelf: Arc<Shelf<S>>,
+    shelf: Arc<ReturnSlot<S>>,
     lend: Option<Lend<S>>,
     /// It stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
@@ -92,11 +92,11 @@ impl<S: StateMachine> Host<S> {
     pub(in crate::node) fn authorize(
         &self,
         permissions: &Permissions<'_>,
-        asked: Asked<'_>,
+        asked: ClientPayload<'_>,
     ) -> Result<(), Denial> {
         let check = || match asked {
-            Asked::Command(command) => self.authorizer().command(permissions, command),
-            Asked::Query(query) => self.authorizer().query(permissions, query),
+            ClientPayload::Command(command) => self.authorizer().command(permissions, command),
+            ClientPayload::Query(query) => self.authorizer().query(permissions, query),
         };
         let verdict =
             self.machine.get().and_then(S::recorded_verdict).unwrap_or_else(|| match catch_panic(check) {
@@ -187,17 +187,17 @@ impl<S: StateMachine> Host<S> {
         (id, query): (RequestId, &Query),
         context: &QueryContext,
         runs_jobs: bool,
-    ) -> Found {
+    ) -> QueryOutcome {
         let found = self.results.found.pop_front();
         let found = found
             .unwrap_or_else(|| calls::query(self.get(), context, &query.bytes, self.services(runs_jobs)));
         self.tap.note(|| match &found {
-            Found::Answer(answer) => Said::Answer(answer.clone()),
-            Found::Waits(_) => Said::Answer(Bytes::new()),
-            Found::Later(_) => Said::Restored(Ok(())),
-            Found::Panicked(text) => Said::Restored(Err(text.clone())),
+            QueryOutcome::Answer(answer) => Said::Answer(answer.clone()),
+            QueryOutcome::Waits(_) => Said::Answer(Bytes::new()),
+            QueryOutcome::Later(_) => Said::Restored(Ok(())),
+            QueryOutcome::Panicked(text) => Said::Restored(Err(text.clone())),
         });
-        if let Found::Waits(prefix) = &found {
+        if let QueryOutcome::Waits(prefix) = &found {
             self.holds.1 = true;
             self.signals.push_back(Signal::Waits { id, query: query.clone(), prefix: prefix.clone() });
         }
@@ -214,15 +214,15 @@ impl<S: StateMachine> Host<S> {
     /// Examines the state at a mark. A recording also gets the hash of the answers: that of a disguised replay would differ.
     pub(in crate::node) fn examine(
         &mut self,
-        examination: Examination,
+        examination: HashOptions,
         answers: &mut Option<u64>,
-    ) -> Examined {
+    ) -> HashOutcome {
         let examined = match (self.results.examined.take(), self.get().recorded_hashes()) {
             (Some(examined), _) => examined,
             // A replay has no state. It returns the recorded result, whatever it is asked to restore.
             (None, Some(hashes)) => {
                 *answers = hashes.answers;
-                Examined { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
+                HashOutcome { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
             }
             (None, None) => calls::examine(self.get(), examination),
         };

@@ -9,18 +9,18 @@ use crate::node::background::Work;
 use crate::node::extension::NodeRequest;
 
 /// The place to which a job returns the state machine.
-pub(super) struct Shelf<S> {
+pub(super) struct ReturnSlot<S> {
     returned: Mutex<(Option<S>, Results)>,
     is_filled: Condvar,
 }
 
-impl<S> Default for Shelf<S> {
-    fn default() -> Shelf<S> {
-        Shelf { returned: Mutex::new((None, Results::default())), is_filled: Condvar::new() }
+impl<S> Default for ReturnSlot<S> {
+    fn default() -> ReturnSlot<S> {
+        ReturnSlot { returned: Mutex::new((None, Results::default())), is_filled: Condvar::new() }
     }
 }
 
-impl<S> Shelf<S> {
+impl<S> ReturnSlot<S> {
     /// Takes the state machine, as soon as its job has returned it.
     pub(super) fn take_machine(&self) -> S {
         let mut returned = lock(&self.returned);
@@ -41,7 +41,7 @@ impl<S> Shelf<S> {
 struct Loan<S> {
     machine: Option<S>,
     results: Results,
-    shelf: Arc<Shelf<S>>,
+    shelf: Arc<ReturnSlot<S>>,
 }
 
 impl<S> Drop for Loan<S> {
@@ -53,10 +53,14 @@ impl<S> Drop for Loan<S> {
 }
 
 /// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
-pub(super) type Lend<S> = fn(S, Arc<Shelf<S>>, Task) -> Work;
+pub(super) type Lend<S> = fn(S, Arc<ReturnSlot<S>>, Task) -> Work;
 
 /// Returns the work that carries out a task with a state machine.
-pub(super) fn lend<S: StateMachine + Send + 'static>(machine: S, shelf: Arc<Shelf<S>>, task: Task) -> Work {
+pub(super) fn lend<S: StateMachine + Send + 'static>(
+    machine: S,
+    shelf: Arc<ReturnSlot<S>>,
+    task: Task,
+) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), shelf };
     Work::once(NodeRequest::Executed { count: 1 }.into(), move |goes_on| {
         let mut loan = loan;

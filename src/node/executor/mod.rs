@@ -7,7 +7,7 @@
 //!
 //! # The idea
 //!
-//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`Order`] at a
+//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`ExecutorCommand`] at a
 //! time, and lends the state machine to a background job that carries it out:
 //!
 //! ```text
@@ -49,7 +49,7 @@ use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection, extension};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::time::Instant;
-use crate::cluster_state::session::{Lookahead, Note};
+use crate::cluster_state::session::{ControlEntry, Lookahead};
 use crate::raft::Raft;
 
 /// Maximum number of inquiries in one order.
@@ -63,27 +63,27 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// A read-only call of the state machine on behalf of a caller.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) enum Inquiry {
+pub(super) enum ReadOnlyCall {
     Query(Query),
     /// Whether the command of this proposal grows the state.
     Grows(Submitted),
 }
 
-impl Inquiry {
+impl ReadOnlyCall {
     fn length(&self) -> usize {
         match self {
-            Inquiry::Query(query) => query.bytes.len(),
-            Inquiry::Grows(_) => 0,
+            ReadOnlyCall::Query(query) => query.bytes.len(),
+            ReadOnlyCall::Grows(_) => 0,
         }
     }
 }
 
 /// An inquiry, with its caller and the time at which it was queued.
-pub(super) type Queued = (Instant, RequestId, Inquiry);
+pub(super) type Queued = (Instant, RequestId, ReadOnlyCall);
 
 /// Work for the state machine.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) enum Order {
+pub(super) enum ExecutorCommand {
     /// Apply the next committed entries.
     Apply,
     /// Answer these inquiries.
@@ -101,7 +101,7 @@ pub(super) enum Order {
 /// The order in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Running {
-    order: Order,
+    order: ExecutorCommand,
     since: Instant,
     /// Time at which the node reports that it has not ended.
     reports_at: Instant,
@@ -112,7 +112,7 @@ struct Running {
 pub(super) struct Executor {
     running: Option<Running>,
     /// Order that must see the state of the last applied entry, and so comes before all others.
-    pub(super) next: Option<Order>,
+    pub(super) next: Option<ExecutorCommand>,
     inquiries: VecDeque<Queued>,
     /// Bytes of the queries in `inquiries`.
     inquiry_bytes: usize,
@@ -131,38 +131,39 @@ pub(super) struct Executor {
 
 impl Executor {
     /// Returns the order in progress.
-    pub(super) fn order(&self) -> Option<&Order> {
+    pub(super) fn order(&self) -> Option<&ExecutorCommand> {
         self.running.as_ref().map(|running| &running.order)
     }
 
-    pub(super) fn begin(&mut self, now: Instant, order: Order) {
+    pub(super) fn begin(&mut self, now: Instant, order: ExecutorCommand) {
         self.running = Some(Running { order, since: now, reports_at: now + REPORT_INTERVAL });
     }
 
     /// Ends the order in progress. Returns it, with the time that it took.
-    pub(super) fn end(&mut self, now: Instant) -> Option<(Order, Duration)> {
+    pub(super) fn end(&mut self, now: Instant) -> Option<(ExecutorCommand, Duration)> {
         let Running { order, since, .. } = self.running.take()?;
         let took = now.saturating_since(since);
-        self.debt = if matches!(order, Order::Inquire(_)) { took } else { self.debt.saturating_sub(took) };
+        self.debt =
+            if matches!(order, ExecutorCommand::Inquire(_)) { took } else { self.debt.saturating_sub(took) };
         Some((order, took))
     }
 
     /// Returns whether the log may advance, as long as the state of the state machine stays the same.
     pub(super) fn allows_bypass(&self) -> bool {
-        self.next.is_none() && matches!(self.order(), None | Some(Order::Inquire(_)))
+        self.next.is_none() && matches!(self.order(), None | Some(ExecutorCommand::Inquire(_)))
     }
 
     /// Chooses between commands and inquiries, so that each get half of the time if both wait. An order
     /// has at most `room` inquiries.
-    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<Order> {
+    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<ExecutorCommand> {
         if has_entries && (self.inquiries.is_empty() || room == 0 || !self.debt.is_zero()) {
-            return Some(Order::Apply);
+            return Some(ExecutorCommand::Apply);
         }
         let queued: Vec<Queued> = core::iter::from_fn(|| self.pop()).take(room.min(INQUIRIES_MAX)).collect();
-        (!queued.is_empty()).then_some(Order::Inquire(queued))
+        (!queued.is_empty()).then_some(ExecutorCommand::Inquire(queued))
     }
 
-    pub(super) fn push(&mut self, now: Instant, id: RequestId, inquiry: Inquiry) {
+    pub(super) fn push(&mut self, now: Instant, id: RequestId, inquiry: ReadOnlyCall) {
         self.inquiry_bytes += inquiry.length();
         self.inquiries.push_back((now, id, inquiry));
     }
@@ -262,13 +263,13 @@ impl Part for Executor {
         }
         if let Some(leader) = cx.leader().filter(|_| self.tells_at(cx).is_some_and(|due| due <= cx.now)) {
             self.tells_at = cx.now + cx.election_timeout() / 4;
-            cx.send_to(leader, extension::message(cx.call_id(0), [Note::Behind]));
+            cx.send_to(leader, extension::message(cx.call_id(0), [ControlEntry::Behind]));
         }
     }
 
     /// Rejects the queries on frozen copies, and queues the inquiries in progress again, to be abandoned.
     fn handle_halt(&mut self, cx: &mut Context) {
-        if let Some((Order::Inquire(queued), _)) = self.end(cx.now) {
+        if let Some((ExecutorCommand::Inquire(queued), _)) = self.end(cx.now) {
             self.push_back_unanswered(queued.into_iter());
         }
         for (id, _) in core::mem::take(&mut self.frozen).into_values() {

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::Inquiry;
-use super::calls::{self, Examination, Examined, Found, Progress, Services, Unrestored};
+use super::ReadOnlyCall;
+use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{QueryContext, StateMachine};
 use crate::base::id::LogIndex;
-use crate::cluster_state::ledger::{ClusterState, Rehearsal};
+use crate::cluster_state::ledger::{ClusterState, DryRun};
 use crate::raft::Entry;
 
 /// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
@@ -18,11 +18,11 @@ const CALLS_MAX: usize = 2048;
 /// The calls that an [`Order`](super::Order) stands for.
 pub(in crate::node) enum Task {
     /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
-    Apply { rehearsal: Rehearsal, entries: Vec<Entry>, watched: Option<LogIndex> },
+    Apply { rehearsal: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
     /// Answers inquiries, until the answers have `bytes_max` bytes.
-    Inquire { inquiries: Vec<Inquiry>, context: QueryContext, services: Services, bytes_max: usize },
+    Inquire { inquiries: Vec<ReadOnlyCall>, context: QueryContext, services: Services, bytes_max: usize },
     /// Hashes a small state.
-    Examine(Examination),
+    Examine(HashOptions),
     /// Copies the state.
     Freeze,
     /// Copies the state, including its rows on disk.
@@ -36,9 +36,9 @@ pub(in crate::node) enum Task {
 pub(in crate::node) struct Results {
     pub(super) changed: VecDeque<Result<Bytes, String>>,
     pub(super) progress: Option<Progress>,
-    pub(super) found: VecDeque<Found>,
+    pub(super) found: VecDeque<QueryOutcome>,
     pub(super) grows: VecDeque<bool>,
-    pub(super) examined: Option<Examined>,
+    pub(super) examined: Option<HashOutcome>,
     pub(super) copy: Option<calls::Copy>,
     pub(super) rows: Option<RowHasher>,
     pub(super) restored: Option<Result<ClusterState, Unrestored>>,
@@ -97,7 +97,7 @@ fn each_while<T>(items: &[T], goes_on: &mut dyn FnMut() -> bool, mut work: impl 
 
 fn apply(
     machine: &mut impl StateMachine,
-    mut rehearsal: Rehearsal,
+    mut rehearsal: DryRun,
     entries: &[Entry],
     changed: &mut VecDeque<Result<Bytes, String>>,
     goes_on: &mut dyn FnMut() -> bool,
@@ -118,18 +118,18 @@ fn apply(
 /// Answers an inquiry, and returns the length of the answer.
 fn inquire(
     machine: &impl StateMachine,
-    inquiry: &Inquiry,
+    inquiry: &ReadOnlyCall,
     (context, services): (QueryContext, Services),
     results: &mut Results,
 ) -> usize {
     match inquiry {
-        Inquiry::Query(query) => {
+        ReadOnlyCall::Query(query) => {
             let found = calls::query(machine, &query.within(context), &query.bytes, services);
-            let length = if let Found::Answer(answer) = &found { answer.len() } else { 0 };
+            let length = if let QueryOutcome::Answer(answer) = &found { answer.len() } else { 0 };
             results.found.push_back(found);
             length
         }
-        Inquiry::Grows(submitted) => {
+        ReadOnlyCall::Grows(submitted) => {
             results.grows.push_back(
                 submitted.proposal.command().is_some_and(|command| calls::grows(machine, command)),
             );

@@ -20,7 +20,7 @@
 //! | a request with records | a question of an [`exchange`] | [`Request::QueryStale`], [`Reply::Answer`] | is not sent it |
 //! | a field of a status | [`Health`](super::Health) | [`Fields`] after the answer to [`NodeRequest::Machine`] | ignores or omits it |
 //! | a rejection | [`Rejection`] | [`Rejection::NotRecorded`], by [`rejection`] | does not retry, and shows the text |
-//! | a message | [`Note`] | [`Message::Forwarded`], by [`message`] | drops it |
+//! | a message | [`ControlEntry`] | [`Message::Forwarded`], by [`message`] | drops it |
 //! | a message with user data | [`StateMessage`] | [`SnapshotMessage::Part`] at index 0 | counts it as malformed |
 //! | an input | [`NodeRequest`] | [`Input::Request`](super::Input::Request) from the node itself, which a method of the node returns | does not occur |
 //! | a property of a [`Caller`](super::Caller), such as its name | [`Sender`] | [`NodeRequest::Sender`] before its requests, as an input or among forwarded proposals | is not sent it |
@@ -48,8 +48,8 @@ use crate::application::access::{self, Sender};
 use crate::application::state_machine::stored::Report;
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId, Term};
-use crate::cluster_state::enrollment::Order;
-use crate::cluster_state::session::{ClusterTime, Note};
+use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::cluster_state::session::{ClusterTime, ControlEntry};
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{Content, Entry, Membership, Position};
 
@@ -64,7 +64,7 @@ pub(crate) enum NodeRequest {
     /// The same, and build a snapshot if the state has changed since the last one.
     Snapshot,
     /// A request about join tokens.
-    Enroll(Order),
+    Enroll(EnrollmentRequest),
     /// An input of the driver: the disk, which was full, has room again.
     RoomIsBack,
     /// The result of a job: the executor has carried out this many entries or inquiries of its order.
@@ -239,16 +239,16 @@ impl Fields {
 /// Wraps notes in a message. `call` is an ID of the sender, so the recipient cannot be waiting for this answer.
 ///
 /// Earlier releases read only the first note.
-pub(crate) fn message(call: CallId, notes: impl IntoIterator<Item = Note>) -> Message {
-    let content = |note: Note| Content::Command(note.seal(ClusterTime::default()));
+pub(crate) fn message(call: CallId, notes: impl IntoIterator<Item = ControlEntry>) -> Message {
+    let content = |note: ControlEntry| Content::Command(note.seal(ClusterTime::default()));
     let entries = notes.into_iter().map(|note| Entry { at: Position::default(), content: content(note) });
     Message::Forwarded { call, reply: Box::new(Reply::Entries(entries.collect())) }
 }
 
 /// Returns the first two notes in the reply of a [`message`].
-pub(crate) fn notes_in(reply: &Reply) -> [Option<Note>; 2] {
+pub(crate) fn notes_in(reply: &Reply) -> [Option<ControlEntry>; 2] {
     let Reply::Entries(entries) = reply else { return [None, None] };
-    [0, 1].map(|place| Note::read(entries.get(place)?.command()?))
+    [0, 1].map(|place| ControlEntry::read(entries.get(place)?.command()?))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::part::Part;
 use crate::application::kv::KeyValue;
 use crate::application::rules::Rules;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ClusterTime, Note, TIMERS, seal_time};
+use crate::cluster_state::session::{ClusterTime, ControlEntry, TIMERS, seal_time};
 use crate::raft::{self, SoftState};
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
@@ -70,7 +70,11 @@ impl Part for LeaseTimer {
             let time = cx.cluster_time();
             (self.appended, self.is_shared) = (Some((time, cx.now)), false);
             let fires = timer(cx).is_some_and(|timer| timer <= time);
-            cx.handle_raft(raft::Input::Note(if fires { Note::Timer.seal(time) } else { seal_time(time) }));
+            cx.handle_raft(raft::Input::Note(if fires {
+                ControlEntry::Timer.seal(time)
+            } else {
+                seal_time(time)
+            }));
         }
     }
 }

@@ -55,14 +55,14 @@ const NODES_MAX: usize = 64;
 /// Nodes of other clusters that this node has met.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct OtherClusters {
-    met: BTreeMap<NodeId, Stranger>,
+    met: BTreeMap<NodeId, ForeignNode>,
     /// Leaders that this leader does not know, with the times of their first and last message.
     unknown_leaders: BTreeMap<NodeId, (Instant, Instant)>,
 }
 
 /// Node of another cluster, and what is known of that cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-enum Stranger {
+enum ForeignNode {
     /// The cluster has other founders. If its leader has reported for how long the cluster has had a leader, that
     /// time and the time of the report.
     OtherFounders(VoterSet, Option<(ClusterTime, Instant)>),
@@ -94,8 +94,8 @@ pub(super) fn is_between_members(message: &Message) -> bool {
 impl OtherClusters {
     fn has_met(&self, node: NodeId, now: Instant) -> bool {
         match self.met.get(&node) {
-            Some(Stranger::OtherFounders(..)) => true,
-            Some(Stranger::SameFounders { until, .. }) => now < *until,
+            Some(ForeignNode::OtherFounders(..)) => true,
+            Some(ForeignNode::SameFounders { until, .. }) => now < *until,
             None => false,
         }
     }
@@ -106,12 +106,12 @@ impl OtherClusters {
         match standing.cluster() {
             Some(theirs) if theirs != ours => {
                 if !self.has_met(from, cx.now) {
-                    self.note_stranger(cx, from, Stranger::OtherFounders(theirs.clone(), None));
+                    self.note_stranger(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
                 }
                 tell_time(cx, from);
                 report_to_leader(cx, from);
             }
-            Some(_) if matches!(self.met.get(&from), Some(Stranger::SameFounders { .. })) => {}
+            Some(_) if matches!(self.met.get(&from), Some(ForeignNode::SameFounders { .. })) => {}
             Some(_) | None => _ = self.met.remove(&from),
         }
     }
@@ -155,7 +155,7 @@ impl OtherClusters {
         *last = now;
         let is_over = now.saturating_since(*since) >= trial;
         if is_over && !self.has_met(from, now + MEMORY / 2) {
-            self.note_stranger(cx, from, Stranger::SameFounders { is_older: true, until: now + MEMORY });
+            self.note_stranger(cx, from, ForeignNode::SameFounders { is_older: true, until: now + MEMORY });
             cx.links.extend_temporary_peer(from, now);
             let reason = "this node leads another cluster of the same name".to_owned();
             let notice = Notice::Refused(Refusal::NotTakenIn { peer: cx.config.id, reason });
@@ -171,10 +171,10 @@ impl OtherClusters {
         if cx.formation.standing().cluster().is_none() {
             return;
         }
-        self.note_stranger(cx, from, Stranger::SameFounders { is_older: false, until });
+        self.note_stranger(cx, from, ForeignNode::SameFounders { is_older: false, until });
     }
 
-    fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: Stranger) {
+    fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: ForeignNode) {
         if self.met.len() >= NODES_MAX && !self.met.contains_key(&from) {
             return;
         }
@@ -190,8 +190,8 @@ impl OtherClusters {
     pub(super) fn hear_time(&mut self, cx: &mut Context, from: NodeId, reply: &Reply) {
         let Reply::Entries(entries) = reply else { return };
         let time = entries.first().and_then(|entry| time_in(entry.command()?));
-        if let (Some(time), Some(Stranger::OtherFounders(founders, _))) = (time, self.met.get(&from)) {
-            let stranger = Stranger::OtherFounders(founders.clone(), Some((time, cx.now)));
+        if let (Some(time), Some(ForeignNode::OtherFounders(founders, _))) = (time, self.met.get(&from)) {
+            let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
             self.note_stranger(cx, from, stranger);
         }
     }
@@ -202,8 +202,8 @@ impl OtherClusters {
         let met = self.met.iter().filter(|(node, _)| self.has_met(**node, cx.now));
         let all = met.map(|(peer, stranger)| {
             let theirs = match stranger {
-                Stranger::OtherFounders(founders, _) => founders.clone(),
-                Stranger::SameFounders { .. } => ours.clone(),
+                ForeignNode::OtherFounders(founders, _) => founders.clone(),
+                ForeignNode::SameFounders { .. } => ours.clone(),
             };
             let is_older = is_older(cx, stranger);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
@@ -230,8 +230,8 @@ impl Part for OtherClusters {
     fn handle_membership(&mut self, cx: &mut Context) {
         let Some(members) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !members.contains(*node));
-        let has_joined = |node: &NodeId, stranger: &Stranger| {
-            members.contains(*node) && matches!(stranger, Stranger::SameFounders { is_older: true, .. })
+        let has_joined = |node: &NodeId, stranger: &ForeignNode| {
+            members.contains(*node) && matches!(stranger, ForeignNode::SameFounders { is_older: true, .. })
         };
         self.met.retain(|node, stranger| !has_joined(node, stranger));
     }
@@ -272,10 +272,10 @@ fn tell_time(cx: &mut Context, to: NodeId) {
 }
 
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
-fn is_older(cx: &Context, stranger: &Stranger) -> Option<bool> {
+fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
     match stranger {
-        Stranger::SameFounders { is_older, until } => (cx.now < *until).then_some(*is_older),
-        Stranger::OtherFounders(founders, time) => {
+        ForeignNode::SameFounders { is_older, until } => (cx.now < *until).then_some(*is_older),
+        ForeignNode::OtherFounders(founders, time) => {
             let (time, heard) = (*time).filter(|_| cx.leads())?;
             let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());
             let are_equal = theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES);

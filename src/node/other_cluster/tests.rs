@@ -8,6 +8,7 @@ use crate::application::kv::KeyValue;
 use crate::base::id::{LogIndex, RequestId, Term};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
+use crate::node::tests::catch_up;
 use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
 use crate::raft::Message as RaftMessage;
 
@@ -31,22 +32,15 @@ fn write(node: &mut Node<KeyValue>) -> Vec<(u64, Reply)> {
 /// Node 1, which leads and has committed an entry in its term.
 fn established() -> Node<KeyValue> {
     let mut node = leader();
-    follows(&mut node);
+    catch_up(&mut node);
     node
-}
-
-/// Node 2 has everything, and is there.
-fn follows(node: &mut Node<KeyValue>) {
-    let last = node.indexes().unwrap().last;
-    hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
-    settle(node);
 }
 
 fn pass(node: &mut Node<KeyValue>, millis: u64) {
     for _ in 0..millis / 50 {
         node.handle_timeout(node.cx.now + Duration::from_millis(50));
         settle(node);
-        follows(node);
+        catch_up(node);
     }
 }
 
@@ -107,7 +101,7 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
             |message: &&Message| matches!(message, Message::Forwarded { call, .. } if call.node == id(1));
         assert!(messages(&told).iter().any(is_time), "{told:?}");
         assert_eq!(write(&mut node), [], "it is not yet known which one is older");
-        follows(&mut node);
+        catch_up(&mut node);
         says(&mut node, 9, time(9, Duration::from_secs(led_for)));
         let refusal = node.status().refusal;
         assert!(

@@ -17,11 +17,11 @@ use crate::application::access::{Access, Sender};
 use crate::base::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::{Instant, WallSeconds};
-use crate::cluster_state::session::{Note, Ordered};
+use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::part::Part;
 use crate::node::requests::permissions::{check_records, fingerprint};
-use crate::node::requests::replies::Question;
+use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Message, Output, Partitioning, Rejection, Reply};
 use crate::partition::log::Logs;
@@ -301,7 +301,7 @@ impl Part for ReplicaHost {
             self.identifies_at = cx.now + cx.election_timeout();
             // With 48 bits, every JSON parser keeps the ID in a position exactly.
             let id = ClusterId::new(cx.seed.stream("cluster id", 0).draw() >> 16);
-            cx.handle_raft(raft::Input::Note(Note::Identify(id).seal(cx.cluster_time())));
+            cx.handle_raft(raft::Input::Note(ControlEntry::Identify(id).seal(cx.cluster_time())));
         }
     }
 
@@ -403,7 +403,7 @@ fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, Partit
     }
     let reply = Reply::Told(answer);
     if reply.bulk() > 0 {
-        return cx.replies.push(id, Question::Answered(Box::new(reply)));
+        return cx.replies.push(id, ReadRequest::Answered(Box::new(reply)));
     }
     cx.reply(id, reply);
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Caller;
 use crate::application::access::{Change, Policy, Sender};
 use crate::base::id::LogIndex;
-use crate::cluster_state::session::{Note, Stamp};
+use crate::cluster_state::session::{ControlEntry, Stamp};
 use crate::raft::Entry;
 
 /// The policy after all entries of the log, committed or not.
@@ -37,10 +37,10 @@ impl LoggedPolicy {
     pub(super) fn read(&mut self, entries: &[Entry]) {
         for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
             self.is_in_use |= Stamp::is_in(entry);
-            let note = Note::read(entry);
-            if let Some(Note::Access(change)) = note {
+            let note = ControlEntry::read(entry);
+            if let Some(ControlEntry::Access(change)) = note {
                 self.append(index, *change);
-            } else if let Some(Note::InForce(_)) = note {
+            } else if let Some(ControlEntry::InForce(_)) = note {
                 self.activation = self.activation.max(index);
             }
         }

@@ -116,7 +116,7 @@ fn a_restricted_command_waits_until_a_new_version_is_applied() {
     let leader = cluster.leader();
     let rules = cluster.nodes[&leader].rules_in_force().unwrap().clone();
     cluster.step(leader, |node, _| {
-        let entry = Note::InForce(rules).seal(node.cx.cluster_time());
+        let entry = ControlEntry::InForce(rules).seal(node.cx.cluster_time());
         node.cx.handle_raft(crate::raft::Input::Note(entry));
     });
     let replies = at_once(&mut cluster, leader, vec![("shop.client", put("shop/a")), ("client", put("a"))]);

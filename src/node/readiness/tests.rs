@@ -5,7 +5,8 @@ use crate::application::kv::KeyValue;
 use crate::cluster_state::session::Proposal;
 use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{Caller, Config, Health, Lane, Limits, Partitioning, Reply, Request};
+use crate::node::tests::start_with_replicas;
+use crate::node::{Caller, Config, Health, Lane, Limits, Reply, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
 
@@ -22,11 +23,6 @@ fn three() -> Cluster<KeyValue> {
 
 fn follower(cluster: &Cluster<KeyValue>) -> u64 {
     cluster.leader() % 3 + 1
-}
-
-fn start_with_replicas(cluster: &mut Cluster<KeyValue>, node: u64) {
-    let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
-    cluster.start_with(config, KeyValue::default()).unwrap();
 }
 
 fn order(cluster: &mut Cluster<KeyValue>, command: Command) {

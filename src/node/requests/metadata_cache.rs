@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::metadata_watch::MetadataWatchers;
 use super::origin::Origin;
-use super::replies::Question;
+use super::replies::ReadRequest;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
@@ -26,12 +26,12 @@ pub(in crate::node) struct MetadataCache {
     /// Requests for the metadata that wait for the next background job.
     pub(in crate::node) readers: Vec<RequestId>,
     /// Background job that encodes the metadata.
-    writing: Option<Writing>,
+    writing: Option<EncodeJob>,
 }
 
 /// Background job that encodes the metadata.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Writing {
+struct EncodeJob {
     id: RequestId,
     /// Index of the last change in the encoded metadata.
     changed: LogIndex,
@@ -76,7 +76,7 @@ impl MetadataCache {
             return None;
         }
         let (id, readers) = (Origin::Job.id(cx.now.as_nanos()), core::mem::take(&mut self.readers));
-        self.writing = Some(Writing { id, changed: watchers.last_news(), applied: cx.applied, readers });
+        self.writing = Some(EncodeJob { id, changed: watchers.last_news(), applied: cx.applied, readers });
         Some(BackgroundJob::new(id, cx.config.id, Work::Metadata(cx.metadata().share())))
     }
 
@@ -99,11 +99,11 @@ impl MetadataCache {
         self.encoded = Some((writing.changed, state.clone()));
         for reader in writing.readers {
             let reply = Reply::Metadata { applied: writing.applied, state: state.clone() };
-            cx.replies.push(reader, Question::Answered(Box::new(reply)));
+            cx.replies.push(reader, ReadRequest::Answered(Box::new(reply)));
         }
         // Later requests get the same encoding, if nothing has changed since.
         for reader in core::mem::take(&mut self.readers) {
-            cx.replies.push(reader, Question::Metadata);
+            cx.replies.push(reader, ReadRequest::Metadata);
         }
     }
 }
@@ -122,7 +122,7 @@ impl Part for MetadataCache {
     fn handle_halt(&mut self, cx: &mut Context) {
         let writing = self.writing.take().map(|writing| writing.readers).unwrap_or_default();
         for reader in core::mem::take(&mut self.readers).into_iter().chain(writing) {
-            cx.replies.push(reader, Question::Metadata);
+            cx.replies.push(reader, ReadRequest::Metadata);
         }
     }
 }

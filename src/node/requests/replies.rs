@@ -54,7 +54,7 @@ impl Query {
 
 /// Request whose answer may be long.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::node) enum Question {
+pub(in crate::node) enum ReadRequest {
     /// Query of the state machine.
     State(Query),
     /// The access policy.
@@ -81,18 +81,18 @@ pub(in crate::node) enum Question {
     },
 }
 
-impl Question {
+impl ReadRequest {
     /// Returns the number of bytes that are kept until the request is answered.
     pub(in crate::node) fn length(&self) -> usize {
         match self {
-            Question::State(query) => query.bytes.len(),
-            Question::Applied
-            | Question::Policy
-            | Question::Metadata
-            | Question::News { .. }
-            | Question::Status
-            | Question::Answered(_)
-            | Question::Entries { .. } => 0,
+            ReadRequest::State(query) => query.bytes.len(),
+            ReadRequest::Applied
+            | ReadRequest::Policy
+            | ReadRequest::Metadata
+            | ReadRequest::News { .. }
+            | ReadRequest::Status
+            | ReadRequest::Answered(_)
+            | ReadRequest::Entries { .. } => 0,
         }
     }
 }
@@ -102,7 +102,7 @@ impl Question {
 pub(in crate::node) struct Replies {
     /// Status requests.
     urgent: VecDeque<RequestId>,
-    asked: VecDeque<(RequestId, Question)>,
+    asked: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `asked`.
     asked_bytes: usize,
     /// Bytes of answers in this turn, without those to commands.
@@ -123,8 +123,8 @@ impl Replies {
     }
 
     /// Queues a request that can be answered.
-    pub(in crate::node) fn push(&mut self, id: RequestId, question: Question) {
-        if matches!(question, Question::Status) {
+    pub(in crate::node) fn push(&mut self, id: RequestId, question: ReadRequest) {
+        if matches!(question, ReadRequest::Status) {
             return self.urgent.push_back(id);
         }
         self.asked_bytes += question.length();
@@ -143,20 +143,20 @@ impl Replies {
     /// Checks that another request may wait, beside this number of requests and bytes that wait elsewhere.
     pub(in crate::node) fn has_room(
         &self,
-        question: &Question,
+        question: &ReadRequest,
         (waiting, bytes): (usize, usize),
         limits: &Limits,
     ) -> bool {
-        if matches!(question, Question::Status) {
+        if matches!(question, ReadRequest::Status) {
             return self.urgent.len() < STATUS_MAX;
         }
         waiting + self.asked.len() < limits.reads_max
             && bytes + self.asked_bytes + question.length() <= limits.reads_bytes_max
     }
 
-    pub(in crate::node) fn take(&mut self) -> Option<(RequestId, Question)> {
+    pub(in crate::node) fn take(&mut self) -> Option<(RequestId, ReadRequest)> {
         if let Some(id) = self.urgent.pop_front() {
-            return Some((id, Question::Status));
+            return Some((id, ReadRequest::Status));
         }
         let (id, question) = self.asked.pop_front()?;
         self.asked_bytes -= question.length();

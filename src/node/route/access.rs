@@ -3,7 +3,7 @@
 use crate::application::access::{Change, Policy, PolicyError, Sender};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
-use crate::cluster_state::session::Note;
+use crate::cluster_state::session::ControlEntry;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::is_raising_first_level;
 use crate::node::requests::origin::Origin;
@@ -46,7 +46,7 @@ impl Change {
     /// Returns the change in a log entry.
     #[must_use]
     pub fn in_entry(entry: &[u8]) -> Option<Change> {
-        if let Note::Access(change) = Note::read(entry)? { Some(*change) } else { None }
+        if let ControlEntry::Access(change) = ControlEntry::read(entry)? { Some(*change) } else { None }
     }
 }
 
@@ -89,7 +89,7 @@ impl<S: StateMachine> Node<S> {
             return cx.reply(id, Reply::Answer { applied: cx.applied, answer: extension::encode(&error) });
         }
         let (command, before) =
-            (Note::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());
+            (ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
         // The next commands are appended before Raft outputs this entry.
         if cx.last_index() > before {

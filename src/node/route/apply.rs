@@ -7,8 +7,8 @@ use crate::base::effort;
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
-use crate::cluster_state::session::{Applied, Call, ClusterTime, Note, Ordered};
-use crate::node::executor::{Order, calls};
+use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
+use crate::node::executor::{ExecutorCommand, calls};
 use crate::node::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
@@ -155,22 +155,22 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Handles an entry about the state machine.
-    fn handle_note(&mut self, note: Note) {
+    fn handle_note(&mut self, note: ControlEntry) {
         let Node { cx, state, .. } = self;
         match note {
-            Note::InForce(rules) => {
+            ControlEntry::InForce(rules) => {
                 if let Err(other) = state.programs.own.check(&rules) {
                     self.halt(Halt::OtherRules(other));
                 }
             }
-            Note::Timer => state.comparison.note_timer(cx),
-            Note::Mark { .. } => self.order_next(Order::Examine),
-            Note::Audit => {
+            ControlEntry::Timer => state.comparison.note_timer(cx),
+            ControlEntry::Mark { .. } => self.order_next(ExecutorCommand::Examine),
+            ControlEntry::Audit => {
                 if state.audits.note_audit(cx) && state.control.has_helper && state.fetch.is_current(cx) {
-                    self.order_next(Order::Audit);
+                    self.order_next(ExecutorCommand::Audit);
                 }
             }
-            Note::Compare { node, versions, mark, hashes } => {
+            ControlEntry::Compare { node, versions, mark, hashes } => {
                 state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes);
                 hashes
                     .state
@@ -178,9 +178,12 @@ impl<S: StateMachine> Node<S> {
                     .for_each(|hash| state.audits.note_claim(mark, (node, versions, hash)));
                 self.report_audit();
             }
-            Note::Enroll(_) => state.tracker.plan_review(cx),
-            Note::Access(_) => cx.access.applied(cx.applied),
-            Note::Introduction { .. } | Note::Behind | Note::InitialState(_) | Note::Identify(_) => {}
+            ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
+            ControlEntry::Access(_) => cx.access.applied(cx.applied),
+            ControlEntry::Introduction { .. }
+            | ControlEntry::Behind
+            | ControlEntry::InitialState(_)
+            | ControlEntry::Identify(_) => {}
         }
     }
 

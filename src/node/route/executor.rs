@@ -9,7 +9,7 @@ use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END};
 use crate::node::executor::task::Task;
-use crate::node::executor::{Inquiry, Order};
+use crate::node::executor::{ExecutorCommand, ReadOnlyCall};
 use crate::node::extension::NodeRequest;
 use crate::node::requests::origin::Origin;
 use crate::node::snapshots::SnapshotTask;
@@ -50,7 +50,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn pending_order(&self) -> Option<bool> {
-        self.state.executor.order().map(|order| matches!(order, Order::Apply))
+        self.state.executor.order().map(|order| matches!(order, ExecutorCommand::Apply))
     }
 
     /// Carries out the pending order as its job would. The returned input must be the next one that the node gets.
@@ -68,7 +68,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Has an order carried out at the state of the last applied entry: at once, or by the executor.
-    pub(super) fn order_next(&mut self, order: Order) {
+    pub(super) fn order_next(&mut self, order: ExecutorCommand) {
         if self.cx.is_offloaded {
             self.state.executor.next = Some(order);
         } else {
@@ -77,7 +77,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Has an inquiry answered: at once, or by the executor.
-    pub(super) fn inquire(&mut self, id: RequestId, inquiry: Inquiry) {
+    pub(super) fn inquire(&mut self, id: RequestId, inquiry: ReadOnlyCall) {
         if self.cx.is_offloaded {
             self.state.executor.push(self.cx.now, id, inquiry);
         } else if self.permit_inquiry(id, &inquiry) {
@@ -94,12 +94,12 @@ impl<S: StateMachine> Node<S> {
         }
         let room = self.room_for_inquiries();
         let order = (self.state.executor.next.take())
-            .or_else(|| self.may_restore().then_some(Order::Restore))
-            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(Order::Freeze))
+            .or_else(|| self.may_restore().then_some(ExecutorCommand::Restore))
+            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(ExecutorCommand::Freeze))
             .or_else(|| self.state.executor.choose(has_entries, room));
         let Some(mut order) = order.filter(|_| self.halted.is_none()) else { return };
         // No change of the policy is applied during an order.
-        if let Order::Inquire(queued) = &mut order {
+        if let ExecutorCommand::Inquire(queued) = &mut order {
             queued.retain(|(_, id, inquiry)| self.permit_inquiry(*id, inquiry));
             if queued.is_empty() {
                 return;
@@ -156,21 +156,21 @@ impl<S: StateMachine> Node<S> {
 
     fn task(&self) -> Option<Task> {
         Some(match self.state.executor.order()? {
-            Order::Apply => Task::Apply {
+            ExecutorCommand::Apply => Task::Apply {
                 rehearsal: self.cx.cluster_state.rehearsal(),
                 entries: self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX)),
                 watched: self.host.watched(self.cx.applied),
             },
-            Order::Inquire(queued) => Task::Inquire {
+            ExecutorCommand::Inquire(queued) => Task::Inquire {
                 inquiries: queued.iter().map(|(.., inquiry)| inquiry.clone()).collect(),
                 context: self.query_context(),
                 services: self.host.services(self.state.control.has_helper),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
-            Order::Examine => Task::Examine(self.state.comparison.examination(&self.cx)),
-            Order::Audit => Task::Audit,
-            Order::Freeze => Task::Freeze,
-            Order::Restore => match self.state.snapshots.task.as_ref()? {
+            ExecutorCommand::Examine => Task::Examine(self.state.comparison.examination(&self.cx)),
+            ExecutorCommand::Audit => Task::Audit,
+            ExecutorCommand::Freeze => Task::Freeze,
+            ExecutorCommand::Restore => match self.state.snapshots.task.as_ref()? {
                 SnapshotTask::Restoring(.., snapshot) => Task::Restore(snapshot.state.clone()),
                 SnapshotTask::Building(..)
                 | SnapshotTask::Joining(..)
@@ -193,26 +193,26 @@ impl<S: StateMachine> Node<S> {
         self.cx.discard(leftovers.weight(), leftovers);
     }
 
-    fn complete(&mut self, order: Order, (count, took): (usize, Duration)) {
+    fn complete(&mut self, order: ExecutorCommand, (count, took): (usize, Duration)) {
         match order {
-            Order::Apply => {
+            ExecutorCommand::Apply => {
                 let before = self.cx.stats.applied;
                 self.cx.note_work(count);
                 self.apply_committed(self.next_entries(count.min(ENTRIES_MAX)));
                 self.state.proposals.throttle.note_applied(&self.cx, self.cx.stats.applied - before, took);
             }
-            Order::Inquire(queued) => {
+            ExecutorCommand::Inquire(queued) => {
                 let mut queued = queued.into_iter();
                 queued.by_ref().take(count).for_each(|(_, id, inquiry)| self.answer_inquiry(id, inquiry));
                 self.state.executor.push_back_unanswered(queued);
             }
-            Order::Examine => self.examine_state(),
-            Order::Audit => {
+            ExecutorCommand::Examine => self.examine_state(),
+            ExecutorCommand::Audit => {
                 let (copy, rows) = (self.host.freeze(), self.host.take_row_hasher());
                 self.state.audits.begin(&mut self.cx, copy, rows);
             }
-            Order::Freeze => self.build_snapshot_if_due(),
-            Order::Restore => self.restore_received(None),
+            ExecutorCommand::Freeze => self.build_snapshot_if_due(),
+            ExecutorCommand::Restore => self.restore_received(None),
         }
     }
 

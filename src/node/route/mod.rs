@@ -13,7 +13,7 @@ mod requests;
 mod snapshots;
 mod stored;
 
-use super::executor::host::Asked;
+use super::executor::host::ClientPayload;
 use super::extension::StateMessage;
 use super::gate::OutboundMessage;
 use super::membership::join::is_to_us;
@@ -28,7 +28,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_u64;
-use crate::cluster_state::session::Note;
+use crate::cluster_state::session::ControlEntry;
 use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
@@ -41,7 +41,7 @@ impl<S: StateMachine> Node<S> {
             (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
         self.state.proposals.release_held(&mut self.cx, is_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
-            self.host.authorize(permissions, Asked::Command(command))
+            self.host.authorize(permissions, ClientPayload::Command(command))
         };
         self.state.proposals.propose_queued(&mut self.cx, authorize);
         self.state.forwards.send(&mut self.cx);
@@ -337,11 +337,12 @@ impl<S: StateMachine> Node<S> {
     fn handle_notes(&mut self, call: CallId, reply: &Reply) {
         let Node { cx, state, .. } = self;
         match extension::notes_in(reply) {
-            [Some(Note::Introduction { rules, asks }), second] => {
-                let initial = if let Some(Note::InitialState(hash)) = second { Some(hash) } else { None };
+            [Some(ControlEntry::Introduction { rules, asks }), second] => {
+                let initial =
+                    if let Some(ControlEntry::InitialState(hash)) = second { Some(hash) } else { None };
                 state.programs.meet(cx, call, (rules, initial), asks);
             }
-            [Some(Note::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
+            [Some(ControlEntry::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
             _ => state.other_clusters.hear_time(cx, call.node, reply),
         }
     }

@@ -9,7 +9,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal, SESSIONS_END};
-use crate::node::executor::Inquiry;
+use crate::node::executor::ReadOnlyCall;
 use crate::node::extension::exchange::Direction;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::may_raise;
@@ -18,7 +18,7 @@ use crate::node::requests::forward::with_senders;
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
-use crate::node::requests::replies::{Query, Question};
+use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
 
@@ -31,7 +31,7 @@ impl<S: StateMachine> Node<S> {
             && let Some((NodeRequest::Again(seen, sender), bytes)) = extension::data_in(&request)
         {
             let query = Query { sender: sender.into(), bytes, seen: Some(seen) };
-            return self.queue_question(id, Question::State(query));
+            return self.queue_question(id, ReadRequest::State(query));
         }
         let sender = self.cx.access.sender_of(from);
         match check_sender(&self.cx, &sender, Rank::needed_for(&request)) {
@@ -52,16 +52,16 @@ impl<S: StateMachine> Node<S> {
         if let Some(request) = NodeRequest::of(&request) {
             return self.handle_node_request(id, &sender, request);
         }
-        let query = |sender, bytes| Question::State(Query { sender, bytes, seen: None });
+        let query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
         let Node { cx, state, .. } = self;
         match request {
             Request::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
             Request::Query { query: bytes } => self.handle_query(id, query(sender, bytes)),
-            Request::Metadata => self.handle_query(id, Question::Metadata),
+            Request::Metadata => self.handle_query(id, ReadRequest::Metadata),
             Request::FollowMetadata { after } if cx.raft.is_none() || after < state.watchers.last_news() => {
-                self.queue_question(id, Question::News { after })
+                self.queue_question(id, ReadRequest::News { after })
             }
             Request::FollowMetadata { after } => state.watchers.watch(cx, id, after),
             Request::Explain { node } => state.control.explain(cx, id, node),
@@ -80,11 +80,11 @@ impl<S: StateMachine> Node<S> {
                 state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
             Request::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
-            Request::Status => self.queue_question(id, Question::Status),
+            Request::Status => self.queue_question(id, ReadRequest::Status),
             Request::Record => {
                 cx.refuse_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
-            Request::Entries { from, limit } => self.queue_question(id, Question::Entries { from, limit }),
+            Request::Entries { from, limit } => self.queue_question(id, ReadRequest::Entries { from, limit }),
         }
     }
 
@@ -179,7 +179,7 @@ impl<S: StateMachine> Node<S> {
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
     fn accept(&mut self, id: RequestId, submitted: Submitted) {
         if self.state.snapshots.lacks_room() && has_command(&submitted.proposal) {
-            self.inquire(id, Inquiry::Grows(submitted));
+            self.inquire(id, ReadOnlyCall::Grows(submitted));
         } else {
             self.state.proposals.push(&self.cx, id, submitted);
         }

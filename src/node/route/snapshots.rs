@@ -9,7 +9,7 @@ use crate::base::id::{NodeId, Term};
 use crate::base::machine::Machine;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
-use crate::node::executor::Order;
+use crate::node::executor::ExecutorCommand;
 use crate::node::executor::calls::Unrestored;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
@@ -187,7 +187,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
     /// longer install the snapshot.
     pub(super) fn is_replacing_state(&self) -> bool {
-        matches!(self.state.executor.order(), Some(Order::Restore))
+        matches!(self.state.executor.order(), Some(ExecutorCommand::Restore))
             || matches!(self.state.snapshots.task, Some(SnapshotTask::Installing(..)))
     }
 

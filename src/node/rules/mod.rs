@@ -35,7 +35,7 @@ use crate::application::state_machine::{OtherRules, Rules, RulesInForce, StateMa
 use crate::base::id::{BootId, NodeId};
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::{Note, SESSIONS_END, command_in};
+use crate::cluster_state::session::{ControlEntry, SESSIONS_END, command_in};
 use crate::formation::{self, Refusal};
 use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 
@@ -52,12 +52,12 @@ const VERSIONS_AT_ONCE: usize = 256;
 
 /// The state machine versions that this node supports, and those that other nodes have reported.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Programs {
+pub(super) struct BinaryVersions {
     /// Name and versions that the state machine supports.
     pub(super) own: Rules,
     /// Hash of the initial state, if this node started as a founder with peers.
     initial: Option<u64>,
-    known: BTreeMap<NodeId, Program>,
+    known: BTreeMap<NodeId, PeerBinary>,
     /// Number of messages that were ignored from each founder that has not introduced itself.
     unintroduced: BTreeMap<NodeId, u32>,
     /// Time before which this leader does not look for the next version again.
@@ -67,7 +67,7 @@ pub(super) struct Programs {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Program {
+struct PeerBinary {
     /// Boot number of the process.
     boot: BootId,
     rules: Rules,
@@ -95,8 +95,8 @@ pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) ->
     }
     for entry in &found.entries {
         let Some(content) = entry.command() else { continue };
-        match Note::read(content) {
-            Some(Note::InForce(next)) if is_forced || entry.at.index <= found.hard_state.commit => {
+        match ControlEntry::read(content) {
+            Some(ControlEntry::InForce(next)) if is_forced || entry.at.index <= found.hard_state.commit => {
                 in_force = Some(next);
             }
             Some(_) => {}
@@ -118,9 +118,9 @@ fn awaits_first_command(cx: &Context) -> bool {
     is_new(cx) || (cx.founded.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
 }
 
-impl Programs {
-    pub(super) fn start(own: Rules) -> Programs {
-        Programs { own, ..Programs::default() }
+impl BinaryVersions {
+    pub(super) fn start(own: Rules) -> BinaryVersions {
+        BinaryVersions { own, ..BinaryVersions::default() }
     }
 
     /// Hashes the state with which this node would found a cluster.
@@ -143,8 +143,8 @@ impl Programs {
     }
 
     fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
-        let note = Note::Introduction { rules: self.own.clone(), asks };
-        let notes = [note].into_iter().chain(self.initial(cx).map(Note::InitialState));
+        let note = ControlEntry::Introduction { rules: self.own.clone(), asks };
+        let notes = [note].into_iter().chain(self.initial(cx).map(ControlEntry::InitialState));
         cx.send_to(to, extension::message(cx.call_id(0), notes));
     }
 
@@ -173,7 +173,7 @@ impl Programs {
                 return self.send_introduction(cx, from, true);
             }
         }
-        let program = Program { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
+        let program = PeerBinary { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
         self.known.insert(from, program);
         if cx.leads() {
             self.looks_at = cx.now;
@@ -233,7 +233,7 @@ impl Programs {
     }
 
     /// Returns whether another founder has another initial state. Binaries that lack version 1 may encode it differently.
-    fn begins_otherwise(&self, cx: &Context, program: &Program) -> bool {
+    fn begins_otherwise(&self, cx: &Context, program: &PeerBinary) -> bool {
         let has_first = |rules: &Rules| rules.versions().contains(&1);
         let is_comparable = program.rules == self.own || (has_first(&program.rules) && has_first(&self.own));
         is_comparable && self.initial(cx).zip(program.initial).is_some_and(|(ours, theirs)| ours != theirs)
@@ -249,7 +249,7 @@ impl Programs {
     pub(super) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= MEMORY;
         // A node without a cluster waits for this one, which does not answer.
-        let is_problem = |program: &Program| {
+        let is_problem = |program: &PeerBinary| {
             !program.rules.is_same_machine(&self.own)
                 && (cx.raft.is_none() || program.ignored.is_some_and(is_recent))
         };
@@ -309,7 +309,7 @@ impl Programs {
         let versions: Vec<_> = core::iter::successors(Some(first), later).take(VERSIONS_AT_ONCE).collect();
         for version in versions {
             let before = cx.last_index();
-            cx.handle_raft(raft::Input::Note(Note::InForce(version.clone()).seal(cx.cluster_time())));
+            cx.handle_raft(raft::Input::Note(ControlEntry::InForce(version.clone()).seal(cx.cluster_time())));
             // Raft drops the entry while too much is uncommitted.
             if cx.last_index() == before {
                 return;
@@ -326,7 +326,7 @@ impl Programs {
         self.trusted(node).map(|program| &program.rules)
     }
 
-    fn trusted(&self, node: NodeId) -> Option<&Program> {
+    fn trusted(&self, node: NodeId) -> Option<&PeerBinary> {
         self.known.get(&node).filter(|program| !program.is_doubted)
     }
 
@@ -372,7 +372,7 @@ impl Programs {
     }
 }
 
-impl Part for Programs {
+impl Part for BinaryVersions {
     /// Returns the time at which this leader looks for the next version.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let has_next = cx.leads()

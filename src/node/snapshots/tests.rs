@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
 use crate::node::extension::rejection;
 use crate::node::part::Part as _;
+use crate::node::tests::catch_up;
 use crate::node::{
     Caller, Config, Halt, Input, Limits, Message, Node, Output, Rejection, Reply, Request, SnapshotMessage,
 };
@@ -69,15 +70,9 @@ fn write(node: &mut Node<KeyValue>) {
     for _ in 0..20 {
         propose(node, 1, 10);
         settle(node);
-        node_2_has_all(node);
+        catch_up(node);
     }
     assert!(node.status().stats.snapshots_built > before + 2);
-}
-
-fn node_2_has_all(node: &mut Node<KeyValue>) {
-    let last = node.indexes().unwrap().last;
-    hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
-    settle(node);
 }
 
 fn told_by_learner(node: &mut Node<KeyValue>, message: Message) -> Vec<Output> {
@@ -108,7 +103,7 @@ fn entries_after_a_snapshot_stay_until_the_follower_that_receives_it_has_them() 
     while node.cx.now < Instant::ORIGIN + Duration::from_secs(10) {
         node.handle_timeout(node.deadline().unwrap());
         settle(&mut node);
-        node_2_has_all(&mut node);
+        catch_up(&mut node);
     }
     write(&mut node);
     assert!(node.first_entry() > Some(LogIndex::new(20)), "a silent follower retains nothing");

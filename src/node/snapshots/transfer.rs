@@ -70,28 +70,28 @@ struct Incoming {
     parcel: SnapshotMeta,
     state: Received,
     /// Parts that have overtaken an earlier one, by offset.
-    early: BTreeMap<u64, Piece>,
+    early: BTreeMap<u64, SnapshotChunk>,
 }
 
 /// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Received {
-    parts: Vec<Piece>,
+    parts: Vec<SnapshotChunk>,
     length: u64,
 }
 
 /// Part of a state.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Piece(#[serde(serialize_with = "payload::part")] Bytes);
+struct SnapshotChunk(#[serde(serialize_with = "payload::part")] Bytes);
 
 impl Received {
-    fn push(&mut self, part: Piece) {
+    fn push(&mut self, part: SnapshotChunk) {
         self.length += to_u64(part.0.len());
         self.parts.push(part);
     }
 
     fn into_parts(self) -> Vec<Bytes> {
-        self.parts.into_iter().map(|Piece(part)| part).collect()
+        self.parts.into_iter().map(|SnapshotChunk(part)| part).collect()
     }
 }
 
@@ -102,7 +102,7 @@ impl Incoming {
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
         }
-        self.early.insert(offset, Piece(Bytes::copy_from_slice(bytes)));
+        self.early.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
         while let Some(first) = self.early.first_entry().filter(|first| *first.key() <= self.state.length) {
             if let (offset, piece) = first.remove_entry()
                 && offset == self.state.length

@@ -212,7 +212,7 @@ enum Subject {
 
 /// Progress in returning the preferred leaderships of one node.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Return {
+struct LeaderRebalance {
     node: NodeId,
     /// Last partition that was examined.
     after: Option<PartitionId>,
@@ -245,7 +245,7 @@ pub struct Controller {
     fences: VecDeque<Instant>,
     is_braking: bool,
     /// Node whose preferred leaderships are being returned.
-    returning: Option<Return>,
+    returning: Option<LeaderRebalance>,
     moves: Moves,
 }
 
@@ -437,7 +437,7 @@ impl Controller {
         due.rotate_left(first);
         let (mut commands, mut looked_at) = (Vec::new(), 0);
         for node in due {
-            let begins = Return { node, after: None, is_settled: true };
+            let begins = LeaderRebalance { node, after: None, is_settled: true };
             let mut returning = self.returning.filter(|returning| returning.node == node).unwrap_or(begins);
             for id in metadata.partitions_behind(node, returning.after) {
                 if looked_at >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)

@@ -6,6 +6,7 @@ use super::{Recovery, TopicSpec};
 use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
 };
+use crate::partition::current_leader;
 use crate::partition::planner::Change;
 use crate::partition::retention::Retention;
 
@@ -504,13 +505,6 @@ fn or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
     match value {
         Some(value) => value.to_string(),
         None => "none".to_owned(),
-    }
-}
-
-fn current_leader(leader: &Option<NodeId>) -> String {
-    match leader {
-        Some(leader) => format!("node {leader} leads"),
-        None => "no node leads".to_owned(),
     }
 }
 

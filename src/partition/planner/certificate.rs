@@ -80,15 +80,18 @@ pub enum Unsatisfied {
 }
 
 /// The balance before the plan.
-pub(super) struct Before {
+pub(super) struct InitialBalance {
     replicas: u64,
     leaders: u64,
 }
 
-impl Before {
+impl InitialBalance {
     /// Rates a board that has not been changed yet. Replicas that cannot stay do not count.
-    pub(super) fn of(board: &Board<'_>) -> Before {
-        Before { replicas: fullest(board, &board.load), leaders: fullest(board, &leaders::counts(board)) }
+    pub(super) fn of(board: &Board<'_>) -> InitialBalance {
+        InitialBalance {
+            replicas: fullest(board, &board.load),
+            leaders: fullest(board, &leaders::counts(board)),
+        }
     }
 }
 
@@ -114,7 +117,7 @@ impl Certificate {
     pub(super) fn of(
         board: &Board<'_>,
         levels: &Levels,
-        before: &Before,
+        before: &InitialBalance,
         moves_bound: u64,
         is_minimal: bool,
     ) -> Certificate {

@@ -15,7 +15,7 @@ use core::cell::RefCell;
 use std::collections::VecDeque;
 
 use super::board::{Board, NO_NODE};
-use super::fill::Left;
+use super::fill::Unplaced;
 use super::quota::Levels;
 use crate::base::primitives::to_usize;
 
@@ -150,7 +150,7 @@ pub(super) fn follow(levels: &mut Levels, path: &AugmentingPath) {
 
 /// Places by chains the replicas that no single move could place, as far as possible. The remaining missing replicas go
 /// to any node that may take them at all.
-pub(super) fn finish(board: &mut Board<'_>, levels: &mut Levels, left: Left) {
+pub(super) fn finish(board: &mut Board<'_>, levels: &mut Levels, left: Unplaced) {
     if left.vacancies.is_empty() && left.over.is_empty() {
         return;
     }

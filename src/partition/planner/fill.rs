@@ -18,7 +18,7 @@ use crate::base::primitives::to_usize;
 
 /// Replicas that could not be placed by a direct move.
 #[derive(Default)]
-pub(super) struct Left {
+pub(super) struct Unplaced {
     /// Empty slots, each with its row: `(row, slot)`.
     pub(super) vacancies: Vec<(usize, usize)>,
     /// Nodes that are still above their quota.
@@ -26,9 +26,9 @@ pub(super) struct Left {
 }
 
 /// Makes all possible direct moves.
-pub(super) fn fill(board: &mut Board<'_>, levels: &mut Levels) -> Left {
-    let mut left = Left::default();
-    let mut takers = Takers::new(board, levels);
+pub(super) fn fill(board: &mut Board<'_>, levels: &mut Levels) -> Unplaced {
+    let mut left = Unplaced::default();
+    let mut takers = NodesBelowQuota::new(board, levels);
     fill_vacancies(board, levels, &mut takers, &mut left);
     let over: Vec<u32> = levels.all_over().collect();
     if over.is_empty() {
@@ -53,7 +53,12 @@ pub(super) fn fill(board: &mut Board<'_>, levels: &mut Levels) -> Left {
     left
 }
 
-fn fill_vacancies(board: &mut Board<'_>, levels: &mut Levels, takers: &mut Takers, left: &mut Left) {
+fn fill_vacancies(
+    board: &mut Board<'_>,
+    levels: &mut Levels,
+    takers: &mut NodesBelowQuota,
+    left: &mut Unplaced,
+) {
     if board.vacancies == 0 {
         return;
     }
@@ -104,7 +109,7 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
 }
 
 /// Nodes below their quota, by rack.
-struct Takers {
+struct NodesBelowQuota {
     /// Number of replicas that the nodes of each rack lack in total.
     missing: Vec<u64>,
     /// For each rack, its nodes below their quota: the part of the quota that the node lacks, in units of 2^-32; a hash
@@ -113,13 +118,13 @@ struct Takers {
     aside: Vec<(u64, u64, u32)>,
 }
 
-impl Takers {
-    fn new(board: &Board<'_>, levels: &Levels) -> Takers {
-        let mut takers = Takers { missing: Vec::new(), queues: Vec::new(), aside: Vec::new() };
+impl NodesBelowQuota {
+    fn new(board: &Board<'_>, levels: &Levels) -> NodesBelowQuota {
+        let mut takers = NodesBelowQuota { missing: Vec::new(), queues: Vec::new(), aside: Vec::new() };
         for rack in &board.racks {
             let missing = rack.takers.iter().map(|node| levels.missing(*node)).sum();
             let below = rack.takers.iter().filter(|node| levels.missing(**node) > 0);
-            takers.queues.push(below.map(|node| Takers::entry(board, levels, *node)).collect());
+            takers.queues.push(below.map(|node| NodesBelowQuota::entry(board, levels, *node)).collect());
             takers.missing.push(missing);
         }
         takers
@@ -168,7 +173,7 @@ impl Takers {
                 self.missing[rack] -= 1;
                 levels.amount[to_usize(node)] += 1;
                 if levels.missing(node) > 0 {
-                    self.queues[rack].push(Takers::entry(board, levels, node));
+                    self.queues[rack].push(NodesBelowQuota::entry(board, levels, node));
                 }
                 return Some(node);
             }
@@ -254,7 +259,7 @@ struct Spread {
 }
 
 impl Spread {
-    fn of(board: &Board<'_>, takers: &Takers) -> Spread {
+    fn of(board: &Board<'_>, takers: &NodesBelowQuota) -> Spread {
         let mut spread = Spread { counts: BTreeMap::new(), totals: Vec::new(), weights: weights(board) };
         let mut misses = vec![false; board.node_entries.len()];
         let waiting = takers.queues.iter().flat_map(BinaryHeap::iter);

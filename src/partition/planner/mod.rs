@@ -163,7 +163,7 @@ pub enum PlanError {
 /// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
-    let before = certificate::Before::of(&board);
+    let before = certificate::InitialBalance::of(&board);
     let mut levels = quota::replicas(&board);
     let due = certificate::due(&board, &levels);
     let left = fill::fill(&mut board, &mut levels);

@@ -53,7 +53,7 @@ impl Levels {
 
 /// A node that takes a share.
 #[derive(Clone, Copy)]
-struct Taker {
+struct Recipient {
     node: u32,
     weight: u64,
     /// Maximum amount that it can take.
@@ -66,11 +66,11 @@ struct Taker {
     hash: u64,
 }
 
-impl Taker {
-    fn new(board: &Board<'_>, node: u32, amount: u64, most: u64) -> Taker {
+impl Recipient {
+    fn new(board: &Board<'_>, node: u32, amount: u64, most: u64) -> Recipient {
         let node_entry = &board.node_entries[to_usize(node)];
         let burden = (u128::from(node_entry.burden) << 32) / u128::from(node_entry.weight);
-        Taker { node, weight: u64::from(node_entry.weight), most, amount, burden, hash: node_entry.hash }
+        Recipient { node, weight: u64::from(node_entry.weight), most, amount, burden, hash: node_entry.hash }
     }
 }
 
@@ -86,15 +86,15 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
     let mut free: Vec<usize> = (0..board.racks.len()).collect();
     let taker = |node: &u32| {
         let most = board.node_entries[to_usize(*node)].capacity.min(bounds.rows);
-        Taker::new(board, *node, board.load[to_usize(*node)], most)
+        Recipient::new(board, *node, board.load[to_usize(*node)], most)
     };
-    let takers: Vec<Vec<Taker>> =
+    let takers: Vec<Vec<Recipient>> =
         board.racks.iter().map(|rack| rack.takers.iter().map(taker).collect()).collect();
     let (mut total, mut found) = (bounds.total, Vec::new());
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
-        let all: Vec<Taker> = free.iter().flat_map(|rack| takers[*rack].iter().copied()).collect();
+        let all: Vec<Recipient> = free.iter().flat_map(|rack| takers[*rack].iter().copied()).collect();
         let shares = shares(&all, total);
         let share_of = |rack: usize| {
             let inside =
@@ -110,7 +110,7 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
         found.extend(self::shares(&takers[rack], bounds.rack[rack]));
         total -= bounds.rack[rack];
     }
-    let bound = |taker: &Taker| {
+    let bound = |taker: &Recipient| {
         let rack = board.node_entries[to_usize(taker.node)].rack;
         (rack, bounds.rack[rack])
     };
@@ -122,8 +122,8 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
 pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Levels {
     let mut levels =
         Levels { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
-    let taker = |node: &u32| Taker::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
-    let takers: Vec<Taker> = board.racks.iter().flat_map(|rack| &rack.takers).map(taker).collect();
+    let taker = |node: &u32| Recipient::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
+    let takers: Vec<Recipient> = board.racks.iter().flat_map(|rack| &rack.takers).map(taker).collect();
     let total = takers.iter().map(|taker| taker.amount).sum();
     let shares = shares(&takers, total);
     hand_out(&mut levels, &shares, total, |_| (0, u64::MAX));
@@ -198,12 +198,12 @@ struct Share {
 }
 
 /// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
-fn shares(takers: &[Taker], total: u64) -> Vec<(Taker, Share)> {
+fn shares(takers: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
     let mut is_full = vec![false; takers.len()];
     let (mut left, mut weights) =
         (u128::from(total), takers.iter().map(|taker| u128::from(taker.weight)).sum());
     loop {
-        let over = |taker: &Taker| left * u128::from(taker.weight) > u128::from(taker.most) * weights;
+        let over = |taker: &Recipient| left * u128::from(taker.weight) > u128::from(taker.most) * weights;
         let full: Vec<usize> =
             (0..takers.len()).filter(|number| !is_full[*number] && over(&takers[*number])).collect();
         if full.is_empty() {
@@ -215,7 +215,7 @@ fn shares(takers: &[Taker], total: u64) -> Vec<(Taker, Share)> {
             weights -= u128::from(takers[number].weight);
         }
     }
-    let share = |(taker, is_full): (&Taker, &bool)| {
+    let share = |(taker, is_full): (&Recipient, &bool)| {
         if *is_full || weights == 0 {
             return (*taker, Share { whole: taker.most, rest: 0, of: 1 });
         }
@@ -238,9 +238,9 @@ fn sum_exceeds(shares: &[Share], bound: u64) -> bool {
 /// racks allow.
 fn hand_out(
     levels: &mut Levels,
-    shares: &[(Taker, Share)],
+    shares: &[(Recipient, Share)],
     total: u64,
-    rack: impl Fn(&Taker) -> (usize, u64),
+    rack: impl Fn(&Recipient) -> (usize, u64),
 ) {
     let mut in_rack = BTreeMap::new();
     let mut left = total;
@@ -252,7 +252,7 @@ fn hand_out(
         *in_rack.entry(rack(taker).0).or_insert(0) += share.whole;
         left -= share.whole;
     }
-    let mut order: Vec<&(Taker, Share)> = shares.iter().filter(|(_, share)| share.rest > 0).collect();
+    let mut order: Vec<&(Recipient, Share)> = shares.iter().filter(|(_, share)| share.rest > 0).collect();
     order.sort_by_key(|(taker, share)| {
         let is_above = taker.amount > share.whole;
         let rest = (share.rest << 32) / share.of;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, ProducerId, RequestId};
 use crate::base::payload;
 use crate::base::time::WallSeconds;
+use crate::partition::current_leader;
 use crate::partition::metadata::Alteration;
 
 /// A batch of consecutive records that a leader appended together.
@@ -171,13 +172,6 @@ pub enum ProduceError {
     /// The request timed out after the records were appended. They may or may not be committed.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
-}
-
-fn current_leader(leader: &Option<NodeId>) -> String {
-    match leader {
-        Some(leader) => format!("node {leader} leads"),
-        None => "no node leads".to_owned(),
-    }
 }
 
 /// The reason why a replica cannot report the latest committed offset.

@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::hosted::{Consumer, Hosted, Reader, Wanted};
+use super::hosted::{Consumer, Hosted, Reader, WaitCondition};
 use super::io::{Answer, Consume, PartitionRequestError, offset_error};
-use super::reading::Found;
+use super::reading::RecordSource;
 use super::tail::length;
 use super::{Due as _, Replicas};
 use crate::base::id::{Offset, PartitionId, RequestId};
@@ -27,7 +27,7 @@ impl Replicas {
         now: Instant,
         (id, request): (PartitionId, RequestId),
         consume: Consume,
-        wants: Wanted,
+        wants: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
         let (waiting, most) = match self.mailboxes.asked(request) {
             Some(_) => (self.patience.len(), self.settings.waiting_max.saturating_mul(QUESTIONS_PER_REQUEST)),
@@ -73,18 +73,18 @@ impl Replicas {
             return 0;
         }
         let until = match wants {
-            Wanted::Deletion(start) => {
+            WaitCondition::Deletion(start) => {
                 self.delete_before(id, request, start);
                 return 0;
             }
             _ if from >= end || reading.is_some() || is_queued || read_to == Some(end) => return 0,
-            Wanted::Epoch => {
+            WaitCondition::Epoch => {
                 let batches = Vec::from_iter(hosted.head_at(from));
                 self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
                 return 0;
             }
-            Wanted::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
-            Wanted::Boundary => end,
+            WaitCondition::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
+            WaitCondition::Boundary => end,
         };
         if !is_its_turn && self.mailboxes.queue(id, request) {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
@@ -92,12 +92,12 @@ impl Replicas {
         }
         let bytes = to_usize(bytes).min(self.settings.answer_bytes);
         match hosted.find(id, from..until, bytes) {
-            Found::InMemory(batches) => {
+            RecordSource::InMemory(batches) => {
                 let bytes = length(&batches);
                 self.send_batches(id, request, batches);
                 bytes
             }
-            Found::OnDisk(read) => {
+            RecordSource::OnDisk(read) => {
                 self.begin_read(Reader::Consumer(request), read);
                 0
             }
@@ -124,12 +124,12 @@ impl Replicas {
         // sent.
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first) = batches.first() else { return };
-        if consumer.wants == Wanted::Boundary {
-            consumer.wants = Wanted::Deletion(first.first);
+        if consumer.wants == WaitCondition::Boundary {
+            consumer.wants = WaitCondition::Deletion(first.first);
             self.touched.insert(id);
             return;
         }
-        if let Wanted::Records(Some(until)) = consumer.wants {
+        if let WaitCondition::Records(Some(until)) = consumer.wants {
             batches.retain(|batch| batch.end() <= until);
         }
         self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark }));
@@ -157,7 +157,9 @@ impl Replicas {
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let answer = match consumer.wants {
-                Wanted::Boundary | Wanted::Deletion(_) => Err(PartitionRequestError::NotAvailable),
+                WaitCondition::Boundary | WaitCondition::Deletion(_) => {
+                    Err(PartitionRequestError::NotAvailable)
+                }
                 _ if (consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark))
                     && !self.mailboxes.is_orphan(request) =>
                 {
@@ -166,7 +168,7 @@ impl Replicas {
                     self.touched.insert(id);
                     continue;
                 }
-                Wanted::Records(_) | Wanted::Epoch => {
+                WaitCondition::Records(_) | WaitCondition::Epoch => {
                     Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
                 }
             };
@@ -214,11 +216,11 @@ impl Hosted {
         // A new leader does not know yet whether there is more, and neither does a follower.
         let is_too_late = consume.from > end && latest.is_ok();
         match wants {
-            Wanted::Deletion(_) => Ok(()),
+            WaitCondition::Deletion(_) => Ok(()),
             // Retention has overtaken the search. A retry finds nothing to delete.
-            Wanted::Boundary if is_too_early => Err(PartitionRequestError::NotAvailable),
+            WaitCondition::Boundary if is_too_early => Err(PartitionRequestError::NotAvailable),
             _ if is_too_early || is_too_late => Err(PartitionRequestError::OutOfRange { start, end }),
-            Wanted::Records(_) | Wanted::Epoch | Wanted::Boundary => Ok(()),
+            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::Boundary => Ok(()),
         }
     }
 

@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use super::Replicas;
-use super::hosted::Wanted;
+use super::hosted::WaitCondition;
 use super::io::{Consume, PartitionRequestError, offset_error};
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::time::Instant;
@@ -28,9 +28,9 @@ impl Replicas {
             replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
         let start = replica.log().start;
         let wants = if offset <= start || offset == end {
-            Wanted::Deletion(offset.max(start))
+            WaitCondition::Deletion(offset.max(start))
         } else {
-            Wanted::Boundary
+            WaitCondition::Boundary
         };
         self.consume(
             now,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replicas;
-use super::hosted::Asked;
+use super::hosted::SentFetch;
 use super::io::Delivery;
 use super::upstreams::Upstream;
 use crate::base::id::{NodeId, PartitionId};
@@ -32,7 +32,7 @@ impl Replicas {
         if hosted.asked.is_some_and(|asked| (asked.leader, asked.fetch) == (leader, fetch)) {
             return;
         }
-        hosted.asked = Some(Asked { leader, fetch, at: now });
+        hosted.asked = Some(SentFetch { leader, fetch, at: now });
         self.upstreams.begin(now, leader, self.settings.wait_max);
         fetches.entry(leader).or_default().push((id, fetch));
     }

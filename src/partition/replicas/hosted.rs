@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::io::Consume;
-use super::mailboxes::Asked as Origin;
+use super::mailboxes::RequestOrigin;
 use super::tail::{Tail, Tails};
 use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::base::time::Instant;
@@ -35,13 +35,13 @@ pub(super) struct Hosted {
     /// Consumers that wait for new records, in the order of their requests.
     pub(super) consumers: BTreeMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
-    pub(super) asked: Option<Asked>,
+    pub(super) asked: Option<SentFetch>,
     pub(super) timer: Option<Instant>,
 }
 
 /// A fetch that was sent to a leader.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Asked {
+pub(super) struct SentFetch {
     pub(super) leader: NodeId,
     pub(super) fetch: Fetch,
     pub(super) at: Instant,
@@ -157,7 +157,7 @@ impl Parked {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Consumer {
     pub(super) consume: Consume,
-    pub(super) wants: Wanted,
+    pub(super) wants: WaitCondition,
     pub(super) until: Instant,
     pub(super) reading: Option<ReadId>,
     /// Whether it waits for a grant of its session.
@@ -168,7 +168,7 @@ pub(super) struct Consumer {
 
 /// What a consumer waits for.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Wanted {
+pub(super) enum WaitCondition {
     /// The batches that end at or before an offset, or any.
     Records(Option<Offset>),
     /// The leader epoch of a record.
@@ -181,7 +181,7 @@ pub(super) enum Wanted {
 
 /// A disk read in progress: its reader, and the state of the log when it began.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Reading {
+pub(super) struct PendingRead {
     pub(super) partition: PartitionId,
     pub(super) from: Offset,
     pub(super) life: u64,
@@ -189,7 +189,7 @@ pub(super) struct Reading {
     pub(super) reader: Reader,
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
     pub(super) reserved: usize,
-    pub(super) asked: Option<Origin>,
+    pub(super) asked: Option<RequestOrigin>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

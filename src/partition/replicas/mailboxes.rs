@@ -29,7 +29,7 @@ pub(crate) type Answers = Vec<(u64, Result<Answer, PartitionRequestError>)>;
 pub(super) struct Mailboxes {
     of: BTreeMap<u64, Mailbox>,
     /// Questions without an answer.
-    questions: BTreeMap<RequestId, Asked>,
+    questions: BTreeMap<RequestId, RequestOrigin>,
     /// Last number of a mailbox or a question.
     last: u64,
     timers: BTreeSet<(Instant, u64)>,
@@ -66,7 +66,7 @@ struct Poll {
 
 /// The origin of a question.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Asked {
+pub(super) struct RequestOrigin {
     session: u64,
     mailbox: u64,
     tag: u64,
@@ -157,17 +157,17 @@ impl Mailboxes {
         });
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        self.questions.insert(id, Asked { session, mailbox: mailbox.id.1, tag, is_urgent, carrier });
+        self.questions.insert(id, RequestOrigin { session, mailbox: mailbox.id.1, tag, is_urgent, carrier });
         id
     }
 
     /// Returns the origin of a request, if it is a question of an exchange.
-    pub(super) fn asked(&self, request: RequestId) -> Option<Asked> {
+    pub(super) fn asked(&self, request: RequestId) -> Option<RequestOrigin> {
         self.questions.get(&request).copied()
     }
 
     /// Returns the mailbox of a question, unless it was dropped, and notes that it changes.
-    fn change(&mut self, asked: Asked) -> Option<&mut Mailbox> {
+    fn change(&mut self, asked: RequestOrigin) -> Option<&mut Mailbox> {
         let mailbox = self.of.get_mut(&asked.session).filter(|mailbox| mailbox.id.1 == asked.mailbox)?;
         self.changed.insert(asked.session);
         Some(mailbox)
@@ -195,8 +195,9 @@ impl Mailboxes {
 
     /// Returns whether a question's mailbox was dropped.
     pub(super) fn is_orphan(&self, request: RequestId) -> bool {
-        let is_gone =
-            |asked: Asked| self.of.get(&asked.session).is_none_or(|mailbox| mailbox.id.1 != asked.mailbox);
+        let is_gone = |asked: RequestOrigin| {
+            self.of.get(&asked.session).is_none_or(|mailbox| mailbox.id.1 != asked.mailbox)
+        };
         self.asked(request).is_some_and(is_gone)
     }
 
@@ -209,12 +210,12 @@ impl Mailboxes {
     }
 
     /// Counts the bytes of a disk read against the grant of its session.
-    pub(super) fn reserve(&mut self, asked: Asked, bytes: usize) {
+    pub(super) fn reserve(&mut self, asked: RequestOrigin, bytes: usize) {
         self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved += bytes);
     }
 
     /// Undoes [`reserve`](Self::reserve).
-    pub(super) fn release(&mut self, asked: Asked, bytes: usize) {
+    pub(super) fn release(&mut self, asked: RequestOrigin, bytes: usize) {
         self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved -= bytes);
     }
 

@@ -84,7 +84,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use self::exchange::Exchanged;
-use self::hosted::{Hosted, Reading};
+use self::hosted::{Hosted, PendingRead};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::Mailboxes;
 use self::tail::Tails;
@@ -145,7 +145,7 @@ pub struct Replicas {
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
     patience: BTreeSet<(Instant, (RequestId, PartitionId))>,
-    reads: BTreeMap<ReadId, Reading>,
+    reads: BTreeMap<ReadId, PendingRead>,
     /// Reads that wait until the disk has finished others.
     later_reads: VecDeque<(ReadId, Read)>,
     last_read: ReadId,

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use super::Replicas;
 use super::exchange::{Addressed, Exchange, Question};
-use super::hosted::Wanted;
+use super::hosted::WaitCondition;
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::base::primitives::to_u64;
@@ -75,10 +75,12 @@ impl Replicas {
             Question::Plain(PartitionRequest::Produce(produce)) => self.produce(now, to, None, produce),
             Question::After(after, produce) => self.produce(now, to, Some(after), produce),
             Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(now, to, consume, Wanted::Records(None))
+                self.consume(now, to, consume, WaitCondition::Records(None))
             }
-            Question::Range(consume, until) => self.consume(now, to, consume, Wanted::Records(Some(until))),
-            Question::Epoch(consume) => self.consume(now, to, consume, Wanted::Epoch),
+            Question::Range(consume, until) => {
+                self.consume(now, to, consume, WaitCondition::Records(Some(until)))
+            }
+            Question::Epoch(consume) => self.consume(now, to, consume, WaitCondition::Epoch),
             Question::Plain(PartitionRequest::Offsets) => {
                 self.offsets(id).map(|offsets| self.reply(request, Ok(offsets)))
             }

@@ -3,7 +3,7 @@
 use core::ops::Range;
 
 use super::Replicas;
-use super::hosted::{Hosted, Reader, Reading};
+use super::hosted::{Hosted, PendingRead, Reader};
 use super::io::Output;
 use crate::base::id::{Offset, PartitionId, ReadId};
 use crate::base::knobs::Knob;
@@ -15,21 +15,21 @@ use crate::partition::replica::io::Batch;
 const READS_MAX: usize = 32;
 
 /// Source of records.
-pub(super) enum Found {
+pub(super) enum RecordSource {
     InMemory(Vec<Batch>),
     OnDisk(Read),
 }
 
 impl Hosted {
     /// Finds the records at these offsets.
-    pub(super) fn find(&self, partition: PartitionId, offsets: Range<Offset>, bytes: usize) -> Found {
+    pub(super) fn find(&self, partition: PartitionId, offsets: Range<Offset>, bytes: usize) -> RecordSource {
         let Range { start: from, end: until } = offsets;
         match self.tail.read(from, until, bytes) {
-            Some(batches) => Found::InMemory(batches),
+            Some(batches) => RecordSource::InMemory(batches),
             None => {
                 // Only the part that is not in memory is read.
                 let until = until.min(self.tail.first().unwrap_or(until));
-                Found::OnDisk(Read { partition, from, until, bytes })
+                RecordSource::OnDisk(Read { partition, from, until, bytes })
             }
         }
     }
@@ -63,7 +63,7 @@ impl Replicas {
         asked.into_iter().for_each(|asked| self.mailboxes.reserve(asked, reserved));
         let (life, truncations) = (hosted.life, hosted.replica.truncations());
         let Read { partition, from, .. } = read;
-        self.reads.insert(id, Reading { partition, from, life, truncations, reader, reserved, asked });
+        self.reads.insert(id, PendingRead { partition, from, life, truncations, reader, reserved, asked });
         self.later_reads.push_back((id, read));
         self.read_next();
     }
@@ -78,7 +78,7 @@ impl Replicas {
     }
 
     /// Ends a disk read, and returns it if its reader still waits for it.
-    fn end_read(&mut self, id: ReadId) -> Option<Reading> {
+    fn end_read(&mut self, id: ReadId) -> Option<PendingRead> {
         let reading = self.reads.remove(&id)?;
         self.read_next();
         if let Reader::Follower(node) = reading.reader {
@@ -92,7 +92,7 @@ impl Replicas {
 
     /// Handles the result of a disk read.
     pub fn handle_read(&mut self, id: ReadId, batches: Vec<Batch>) {
-        let Some(Reading { partition, truncations, reader, .. }) = self.end_read(id) else { return };
+        let Some(PendingRead { partition, truncations, reader, .. }) = self.end_read(id) else { return };
         self.touched.insert(partition);
         if self.replica(partition).is_none_or(|replica| replica.truncations() != truncations)
             || batches.is_empty()
@@ -109,7 +109,7 @@ impl Replicas {
     ///
     /// Returns the position at which the read began.
     pub(crate) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
-        let Reading { partition, from, .. } = *self.reads.get(&id)?;
+        let PendingRead { partition, from, .. } = *self.reads.get(&id)?;
         match self.end_read(id).map(|reading| reading.reader) {
             Some(Reader::Follower(node)) => {
                 _ = self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use super::Replicas;
 use super::hosted::{Parked, Reader};
 use super::io::{Delivery, Message, Output};
-use super::reading::Found;
+use super::reading::RecordSource;
 use super::tail::length;
-use super::window::{Flight, PROBE};
+use super::window::{PROBE, WindowProgress};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::time::Instant;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
@@ -28,7 +28,7 @@ impl Replicas {
     pub(super) fn handle_fetches(&mut self, now: Instant, from: NodeId, fetches: Vec<(PartitionId, Fetch)>) {
         let mut needs_probe = false;
         for (id, fetch) in fetches {
-            needs_probe |= self.serve(now, from, id, fetch) == Flight::Stalled;
+            needs_probe |= self.serve(now, from, id, fetch) == WindowProgress::Stalled;
         }
         if needs_probe && let Some(session) = self.session {
             let message = Message::Fetch(vec![(PROBE, self.windows.next_probe(session))]);
@@ -52,22 +52,22 @@ impl Replicas {
     }
 
     /// Handles a follower's fetch of one partition.
-    fn serve(&mut self, now: Instant, from: NodeId, id: PartitionId, fetch: Fetch) -> Flight {
+    fn serve(&mut self, now: Instant, from: NodeId, id: PartitionId, fetch: Fetch) -> WindowProgress {
         let Some(hosted) = self.hosted.get_mut(&id) else {
             let fetched = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
             self.send_deliveries(from, vec![without_records(id, fetched)]);
-            return Flight::Ended;
+            return WindowProgress::Ended;
         };
         if hosted.replica.is_overtaken(from, &fetch) {
-            return Flight::Ended;
+            return WindowProgress::Ended;
         }
         let fetched = hosted.replica.serve(now, from, fetch);
-        let mut flight = Flight::Ended;
+        let mut flight = WindowProgress::Ended;
         match fetched.answer {
             Answer::Matches { .. } => {
                 hosted.note_start(from, fetch.knows.1);
                 flight = self.windows.note_fetch(now, (from, id), fetch, self.cluster.is_none());
-                if flight == Flight::Ended {
+                if flight == WindowProgress::Ended {
                     hosted.park(from, fetch);
                 }
             }
@@ -127,12 +127,12 @@ impl Replicas {
             return 0;
         }
         match hosted.find(id, fetch.at..end, self.settings.answer_bytes.min(self.windows.piece(node))) {
-            Found::InMemory(records) => {
+            RecordSource::InMemory(records) => {
                 let bytes = length(&records);
                 deliveries.entry(node).or_default().extend(self.respond((node, id), fetched, records));
                 bytes
             }
-            Found::OnDisk(read) => {
+            RecordSource::OnDisk(read) => {
                 self.begin_read(Reader::Follower(node), read);
                 0
             }

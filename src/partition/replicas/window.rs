@@ -79,7 +79,7 @@ struct Piece {
 
 /// What a fetch says about the records in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Flight {
+pub(super) enum WindowProgress {
     /// None is in flight any longer, so the fetch needs a response.
     Ended,
     /// Some have arrived, and others follow.
@@ -161,9 +161,9 @@ impl Windows {
         (node, partition): (NodeId, PartitionId),
         fetch: Fetch,
         is_strict: bool,
-    ) -> Flight {
-        let Some(follower) = self.followers.get_mut(&node) else { return Flight::Ended };
-        let Some(sent) = follower.in_flight.get_mut(&partition) else { return Flight::Ended };
+    ) -> WindowProgress {
+        let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::Ended };
+        let Some(sent) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
         let before = core::mem::replace(&mut sent.fetch, fetch);
         let mut arrived = 0;
         while let Some(piece) = sent.pieces.pop_front_if(|piece| piece.end <= fetch.at) {
@@ -176,9 +176,9 @@ impl Windows {
         self.release(node, arrived);
         if !may_arrive {
             self.forget(node, partition);
-            return Flight::Ended;
+            return WindowProgress::Ended;
         }
-        if arrived > 0 { Flight::Advanced } else { Flight::Stalled }
+        if arrived > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
 
     /// Returns the next probe of the leader with this session. Its offset is its number.

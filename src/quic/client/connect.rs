@@ -8,13 +8,13 @@ use tokio::sync::Semaphore;
 
 use super::connections::Connections;
 use super::simulated::SimulatedTransport;
-use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
+use super::{Client, ClientConfig, LocalNode, OWN_REQUESTS_MAX, Shared, Wire};
 use crate::base::id::PeerName;
 use crate::base::primitives::to_usize;
 use crate::base::rng::Seed;
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
-use crate::quic::connection::endpoint::{self, Use};
+use crate::quic::connection::endpoint::{self, EndpointRole};
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
 
 /// # Connecting
@@ -35,7 +35,7 @@ impl Client {
         if config.addresses.is_empty() {
             return Err(EndpointError::NoAddress);
         }
-        let (endpoint, renewable) = endpoint::open(environment, credentials, &Use::Client)?;
+        let (endpoint, renewable) = endpoint::open(environment, credentials, &EndpointRole::Client)?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
         let connections = Connections::new(endpoint, credentials.identity().cluster.clone());
@@ -111,7 +111,7 @@ impl Client {
     /// [`RaftNode`](crate::RaftNode) is already attached.
     pub fn attach(&self, address: PeerName, handle: Handle) {
         let in_progress = Semaphore::new(OWN_REQUESTS_MAX);
-        let own_node = OwnNode { address: address.clone(), handle, in_progress };
+        let own_node = LocalNode { address: address.clone(), handle, in_progress };
         if self.shared.own_node.set(own_node).is_ok() {
             self.shared.nodes().set_own(address);
         }

@@ -52,10 +52,10 @@ struct State {
 pub(super) struct Ticket {
     link: Arc<Link>,
     outcome: oneshot::Receiver<Outcome>,
-    way: Option<Way>,
+    way: Option<RequestPath>,
 }
 
-enum Way {
+enum RequestPath {
     Tagged(u64),
     Alone(AbortHandle),
 }
@@ -91,13 +91,13 @@ impl Exchanges {
                 let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
                 lock(&link.state).deliver(caller, (None, outcome));
             });
-            Way::Alone(task.abort_handle())
+            RequestPath::Alone(task.abort_handle())
         } else {
             let mut state = lock(&link.state);
             let tag = state.channel.submit(addressed);
             state.callers.insert(tag, caller);
             link.wakes_task.notify_one();
-            Way::Tagged(tag)
+            RequestPath::Tagged(tag)
         };
         Ticket { link, outcome, way: Some(way) }
     }
@@ -175,12 +175,12 @@ impl Ticket {
     /// Withdraws the question. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.way.take() {
-            Some(Way::Tagged(tag)) => {
+            Some(RequestPath::Tagged(tag)) => {
                 let mut state = lock(&self.link.state);
                 state.callers.remove(&tag);
                 return state.channel.withdraw(tag);
             }
-            Some(Way::Alone(task)) => task.abort(),
+            Some(RequestPath::Alone(task)) => task.abort(),
             None => {}
         }
         false

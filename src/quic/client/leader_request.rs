@@ -35,7 +35,7 @@ impl Target {
 }
 
 /// The result of a request.
-pub(super) struct Ended {
+pub(super) struct RequestOutcome {
     /// The last route that it took.
     pub(super) route: Option<Route>,
     /// The cluster that has answered, if it has an ID.
@@ -186,8 +186,8 @@ impl LeaderRequest {
     }
 
     /// Takes the result after [`wait`](Self::wait) has succeeded.
-    pub(super) fn end(self) -> Ended {
+    pub(super) fn end(self) -> RequestOutcome {
         let State::Ended(cluster, result) = self.state else { unreachable!("the request has ended") };
-        Ended { route: self.route, cluster, result }
+        RequestOutcome { route: self.route, cluster, result }
     }
 }

@@ -67,7 +67,7 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 #[must_use = "it is released when it is dropped"]
 #[doc(alias("mutex", "Held"))]
 pub struct LockGuard {
-    taken: Taken,
+    taken: QueueKeyGuard,
     token: LogIndex,
     /// The guard's lease, which is also lost when the guard's key is deleted.
     lease: Lease,
@@ -77,7 +77,7 @@ pub struct LockGuard {
 
 /// A key in a queue. It is deleted when this value is dropped, also while its owner waits.
 #[derive(Debug)]
-struct Taken {
+struct QueueKeyGuard {
     lease: Lease,
     place: Place,
     is_released: bool,
@@ -201,7 +201,7 @@ pub struct LockPlace {
     pub description: Option<Bytes>,
 }
 
-impl Drop for Taken {
+impl Drop for QueueKeyGuard {
     fn drop(&mut self) {
         if self.is_released {
             return;
@@ -311,7 +311,7 @@ impl Lease {
         let (session, number) = (self.session(), self.next_place());
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
-        let mut taken = Taken { lease: self.clone(), place, is_released: false };
+        let mut taken = QueueKeyGuard { lease: self.clone(), place, is_released: false };
         let goes_on = async {
             let token = session.execute(&taken.place.entry(value)).await?.at;
             taken.place.entered(token);

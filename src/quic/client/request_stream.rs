@@ -14,7 +14,8 @@ use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::connection::trust::Trusted;
 use crate::quic::connection::{
-    FrameReader, FrameWriter, GOODBYE_ID, Turns, was_rejected_before_request, was_rejected_for_certificate,
+    FrameReader, FrameWriter, GOODBYE_ID, WriterQueue, was_rejected_before_request,
+    was_rejected_for_certificate,
 };
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
@@ -31,7 +32,7 @@ pub(in crate::quic) struct RequestStream(Arc<Owner>);
 /// Ends the stream when its last user is dropped.
 struct Owner {
     connection: Connection,
-    turns: Turns,
+    turns: WriterQueue,
     shared: Arc<Shared>,
     /// Ends the task that watches the node's certificate, which would keep an unused connection open.
     _held: Option<oneshot::Sender<()>>,
@@ -68,7 +69,8 @@ impl RequestStream {
         mut node: Trusted,
     ) -> Result<RequestStream, String> {
         let (held, dropped) = oneshot::channel();
-        let stream = RequestStream::open_with(connection.clone(), Turns::default(), 0, Some(held)).await?;
+        let stream =
+            RequestStream::open_with(connection.clone(), WriterQueue::default(), 0, Some(held)).await?;
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -82,7 +84,7 @@ impl RequestStream {
 
     async fn open_with(
         connection: Connection,
-        turns: Turns,
+        turns: WriterQueue,
         priority: i32,
         held: Option<oneshot::Sender<()>>,
     ) -> Result<RequestStream, String> {

@@ -53,7 +53,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 pub struct ClientSession {
     /// Ends the session with the last clone, if it is that of a lease.
     #[expect(dead_code, reason = "it does its work when it is dropped")]
-    ending: Option<Arc<Ending>>,
+    ending: Option<Arc<SessionGuard>>,
     client: Client,
     id: LogIndex,
     numbers: Arc<Mutex<Numbers>>,
@@ -64,12 +64,12 @@ pub struct ClientSession {
 }
 
 /// Ends a session in the background when it is dropped, on whatever thread.
-struct Ending {
+struct SessionGuard {
     session: ClientSession,
     runtime: Handle,
 }
 
-impl Drop for Ending {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         let session = self.session.clone();
         // If this fails, the session ends when its lifetime has passed.
@@ -80,7 +80,7 @@ impl Drop for Ending {
 impl ClientSession {
     /// Returns the session with a guard that ends it.
     pub(super) fn ending_when_dropped(self) -> ClientSession {
-        let ending = Ending { session: self.clone(), runtime: Handle::current() };
+        let ending = SessionGuard { session: self.clone(), runtime: Handle::current() };
         ClientSession { ending: Some(Arc::new(ending)), ..self }
     }
 
@@ -171,13 +171,13 @@ impl ClientSession {
     }
 
     /// Assigns the next number as soon as one is available.
-    async fn begin(&self, is_again: bool) -> Result<UnderWay<'_>, ClientError> {
+    async fn begin(&self, is_again: bool) -> Result<InFlightGuard<'_>, ClientError> {
         let _turn = self.turn.lock().await;
         loop {
             let freed = self.freed.notified();
             let number = lock(&self.numbers).begin(is_again)?;
             if let Some(number) = number {
-                return Ok(UnderWay { session: self, number });
+                return Ok(InFlightGuard { session: self, number });
             }
             freed.await;
         }
@@ -249,12 +249,12 @@ impl ClientSession {
 }
 
 /// Number of a command in flight. It is released when the caller stops waiting, whatever the outcome.
-struct UnderWay<'a> {
+struct InFlightGuard<'a> {
     session: &'a ClientSession,
     number: u64,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         lock(&self.session.numbers).end(self.number);
         self.session.freed.notify_waiters();

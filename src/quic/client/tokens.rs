@@ -10,7 +10,8 @@ use super::{Client, Wire};
 use crate::base::id::{NodeId, PeerName};
 use crate::client::ClientError;
 use crate::cluster_state::enrollment::{
-    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin, TokenStatus, shown_id,
+    Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
+    ReplacedMember, TokenStatus, shown_id,
 };
 use crate::node::extension::{self, NodeRequest};
 use crate::node::{Caller, Health, Members, Reply, Request};
@@ -59,8 +60,13 @@ impl Client {
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
         let token = self.draw_token()?;
         let authority = token.authority;
-        self.enroll(Order::Change(Change::Create { key: token.public_key(), authority, uses, lifetime }))
-            .await?;
+        self.enroll(EnrollmentRequest::Change(Change::Create {
+            key: token.public_key(),
+            authority,
+            uses,
+            lifetime,
+        }))
+        .await?;
         Ok(token)
     }
 
@@ -72,8 +78,8 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
-        let answer = self.enroll(Order::Tokens).await?;
-        if let Answer::Tokens(all) = answer { Ok(all) } else { Err(unexpected(&answer)) }
+        let answer = self.enroll(EnrollmentRequest::Tokens).await?;
+        if let EnrollmentResponse::Tokens(all) = answer { Ok(all) } else { Err(unexpected(&answer)) }
     }
 
     /// Revokes the token with this [ID](JoinToken::id), and cancels its joins that have no certificate yet.
@@ -86,7 +92,7 @@ impl Client {
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
         // A whole token must not appear in a request or a message.
         let id = id.parse().map_or_else(|_| shown_id(id), |token: JoinToken| token.id());
-        self.enroll(Order::Change(Change::Revoke(id))).await.map(drop)
+        self.enroll(EnrollmentRequest::Change(Change::Revoke(id))).await.map(drop)
     }
 
     /// Issues certificates to the joining nodes that wait for this CA, and returns their IDs.
@@ -98,8 +104,8 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request, if a certificate cannot be signed, or if nodes wait
     /// only for other CAs. It is safe to retry.
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
-        let answer = self.enroll(Order::Uncertified).await?;
-        let Answer::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
+        let answer = self.enroll(EnrollmentRequest::Uncertified).await?;
+        let EnrollmentResponse::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
         let (first, root) =
             (waiting.first().map(|(node, _)| *node), authority.issuer_among(&self.credentials()));
         waiting.retain(|(_, open)| open.authority == authority.hash() || Some(open.authority) == root);
@@ -108,7 +114,7 @@ impl Client {
         }
         for (node, open) in &waiting {
             let identity = Identity { caller: Caller::Node(*node), ..self.credentials().identity().clone() };
-            self.enroll(Order::Change(Change::Certify(
+            self.enroll(EnrollmentRequest::Change(Change::Certify(
                 *node,
                 authority.certify(&identity, open.newcomer.key, open.authority)?,
             )))
@@ -147,13 +153,18 @@ impl Client {
     }
 
     /// Asks the node of this process whether a joining node may apply, and which member it would replace.
-    pub(in crate::quic) async fn preview(&self, newcomer: Newcomer) -> Result<Option<Former>, TokenError> {
+    pub(in crate::quic) async fn preview(
+        &self,
+        newcomer: JoiningNode,
+    ) -> Result<Option<ReplacedMember>, TokenError> {
         let own = self.shared.own_node.get().ok_or_else(|| ClientError::Unavailable("no node".to_owned()))?;
-        let reply = self.request(&own.address, NodeRequest::Enroll(Order::Preview(newcomer)).into()).await?;
+        let reply = self
+            .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(newcomer)).into())
+            .await?;
         let Reply::Answer { answer, .. } = &reply else { return Err(unexpected(&reply)) };
         match extension::decode(answer) {
-            Some(Answer::Preview(former)) => Ok(former),
-            Some(Answer::Refused(refusal)) => Err(refusal.into()),
+            Some(EnrollmentResponse::Preview(former)) => Ok(former),
+            Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
             other => Err(unexpected(&other)),
         }
     }
@@ -193,21 +204,24 @@ impl Client {
         Ok(JoinToken::new(credentials.identity().cluster.clone(), authority, secret))
     }
 
-    pub(in crate::quic) async fn enroll(&self, order: Order) -> Result<Answer, TokenError> {
+    pub(in crate::quic) async fn enroll(
+        &self,
+        order: EnrollmentRequest,
+    ) -> Result<EnrollmentResponse, TokenError> {
         let (request, until) = (Request::from(NodeRequest::Enroll(order)), Instant::now() + self.patience());
         while Instant::now() < until {
             let reply = self.carry_out(|| request.clone()).await?;
             let Reply::Answer { answer, .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the question to its state machine.
             match extension::decode(&answer).ok_or(JoinRefusal::FeatureLevel)? {
-                Answer::Pending => sleep(PAUSE).await,
-                Answer::Refused(refusal) => return Err(refusal.into()),
-                answer @ (Answer::Done
-                | Answer::Admitted(..)
-                | Answer::Tokens(_)
-                | Answer::Uncertified(_)
-                | Answer::Preview(_)
-                | Answer::NeedsProof) => return Ok(answer),
+                EnrollmentResponse::Pending => sleep(PAUSE).await,
+                EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
+                answer @ (EnrollmentResponse::Done
+                | EnrollmentResponse::Admitted(..)
+                | EnrollmentResponse::Tokens(_)
+                | EnrollmentResponse::Uncertified(_)
+                | EnrollmentResponse::Preview(_)
+                | EnrollmentResponse::NeedsProof) => return Ok(answer),
             }
         }
         Err(ClientError::Unknown("the leader has not applied the change in time".to_owned()).into())

@@ -13,7 +13,9 @@ use super::watch::INTERVAL;
 use super::{HELD_BACK_MAX, committed};
 use crate::application::kv::Answer;
 use crate::application::typed::Replicated;
-use crate::application::typed::encoding::{self, Done, Mode, Replied, check_round_trip, decode_done};
+use crate::application::typed::encoding::{
+    self, CommandResult, Mode, QueryResult, check_round_trip, decode_done,
+};
 use crate::base::codec;
 use crate::base::id::LogIndex;
 use crate::client::{Failure, check_length};
@@ -238,14 +240,16 @@ impl<T: Replicated> TypedClient<'_, T> {
                 format!("the command was applied at index {}, but its answer {problem}", at.index)
             };
             let (needed, in_force) = match decode_done(&answer) {
-                Ok(Done::Answer(answer)) => return Ok((at.index, answer)),
-                Ok(Done::TooEarly(in_force)) => (T::needs(command), in_force),
-                Ok(Done::NoMachine) => self
+                Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
+                Ok(CommandResult::TooEarly(in_force)) => (T::needs(command), in_force),
+                Ok(CommandResult::NoMachine) => self
                     .version_without_machine()
                     .await
                     .map(|version| (T::needs(command).max(version.saturating_add(1)), version))?,
-                Ok(Done::Malformed) => return Err(Self::undecodable("command", command)),
-                Ok(Done::Unencodable(reason)) => return Err(unfit(&applied("cannot be encoded"), &reason)),
+                Ok(CommandResult::Malformed) => return Err(Self::undecodable("command", command)),
+                Ok(CommandResult::Unencodable(reason)) => {
+                    return Err(unfit(&applied("cannot be encoded"), &reason));
+                }
                 Err(error) => return Err(unfit(&applied("cannot be decoded"), &error)),
             };
             if Instant::now() + PAUSE >= deadline {
@@ -288,7 +292,9 @@ impl<T: Replicated> TypedClient<'_, T> {
     /// Otherwise fails like [`Client::query`].
     pub async fn query(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
         let ask = |query| self.client.query(query);
-        self.ask(query, Mode::Now, ask).await?.ok_or_else(|| ClientError::unexpected(&Replied::<()>::Waits))
+        self.ask(query, Mode::Now, ask)
+            .await?
+            .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
     }
 
     /// Runs a query on the node in this process, as soon as that has applied the log up to `after`.
@@ -300,7 +306,9 @@ impl<T: Replicated> TypedClient<'_, T> {
     /// Fails like [`query`](TypedClient::query), and like [`Client::query_local`].
     pub async fn query_local(&self, after: LogIndex, query: &T::Query) -> Result<T::Reply, ClientError> {
         let ask = |query| self.client.query_local(after, query);
-        self.ask(query, Mode::Now, ask).await?.ok_or_else(|| ClientError::unexpected(&Replied::<()>::Waits))
+        self.ask(query, Mode::Now, ask)
+            .await?
+            .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
     }
 
     /// Waits until [`Replicated::waits`] returns `false` for a query, and then returns its reply.
@@ -338,15 +346,15 @@ impl<T: Replicated> TypedClient<'_, T> {
             answer = send(encode(None)?).await?.answer;
         }
         match codec::decode(&answer) {
-            Ok(Replied::Reply(reply)) => Ok(Some(reply)),
-            Ok(Replied::Plain(reply)) if is_plain => Ok(Some(reply)),
-            Ok(Replied::Waits) => Ok(None),
-            Ok(Replied::Unencodable(reason)) => Err(unfit("the reply cannot be encoded", &reason)),
+            Ok(QueryResult::Reply(reply)) => Ok(Some(reply)),
+            Ok(QueryResult::Plain(reply)) if is_plain => Ok(Some(reply)),
+            Ok(QueryResult::Waits) => Ok(None),
+            Ok(QueryResult::Unencodable(reason)) => Err(unfit("the reply cannot be encoded", &reason)),
             _ if answer.is_empty() => Err(Self::undecodable("query", query)),
             _ if !is_plain && Answer::decode(&answer) == Ok(Answer::Value(None)) => Err(ClientError::Answer(
                 "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
             )),
-            Ok(Replied::Nothing | Replied::Plain(_)) => Err(ClientError::unexpected(&answer)),
+            Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected(&answer)),
             Err(error) => Err(unfit("the reply cannot be decoded", &error)),
         }
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::quota::Reservation;
 use self::reason::Reason;
-pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, Turns};
+pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
 use crate::base::id::ClusterName;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};

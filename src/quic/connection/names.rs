@@ -57,7 +57,7 @@ const LATE: Duration = Duration::from_millis(300);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Result of a lookup. All dials that wait for it get a copy.
-type Answer = Result<Vec<SocketAddr>, Arc<io::Error>>;
+type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
 /// The names that an endpoint has looked up.
 pub(in crate::quic) struct Names {
@@ -70,11 +70,11 @@ struct Name {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
     /// The lookup in progress.
-    lookup: Option<Signal<Option<Answer>>>,
+    lookup: Option<Signal<Option<LookupResult>>>,
 }
 
 /// Addresses of a name.
-pub(in crate::quic) struct Found {
+pub(in crate::quic) struct Resolved {
     pub(in crate::quic) addresses: Vec<SocketAddr>,
     /// Reason why there are no newer ones, if these are from an earlier lookup.
     pub(in crate::quic) lookup_error: Option<Arc<io::Error>>,
@@ -90,7 +90,10 @@ impl Names {
     /// # Errors
     ///
     /// The reason, if the name was never resolved, and cannot be now.
-    pub(in crate::quic) async fn resolve(self: &Arc<Self>, name: &PeerName) -> Result<Found, Arc<io::Error>> {
+    pub(in crate::quic) async fn resolve(
+        self: &Arc<Self>,
+        name: &PeerName,
+    ) -> Result<Resolved, Arc<io::Error>> {
         let (lookup, earlier) = self.look_up(name);
         let answer = lookup.wait_for(|answer| answer);
         let answer = if earlier.is_empty() {
@@ -100,14 +103,14 @@ impl Names {
             timeout(LATE, answer).await.unwrap_or_else(|_| late())
         };
         match answer {
-            Ok(addresses) => Ok(Found { addresses, lookup_error: None }),
+            Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
             Err(error) if earlier.is_empty() || error.kind() == io::ErrorKind::NotFound => Err(error),
-            Err(error) => Ok(Found { addresses: earlier, lookup_error: Some(error) }),
+            Err(error) => Ok(Resolved { addresses: earlier, lookup_error: Some(error) }),
         }
     }
 
     /// Begins a lookup, or joins the one in progress. Also returns the addresses of the last answer.
-    fn look_up(self: &Arc<Self>, name: &PeerName) -> (Signal<Option<Answer>>, Vec<SocketAddr>) {
+    fn look_up(self: &Arc<Self>, name: &PeerName) -> (Signal<Option<LookupResult>>, Vec<SocketAddr>) {
         let mut looked_up = lock(&self.looked_up);
         let known = looked_up.entry(name.clone()).or_default();
         // A lookup whose resolver has panicked has ended without being noted.
@@ -130,7 +133,7 @@ impl Names {
         (lookup, earlier)
     }
 
-    fn note(&self, name: PeerName, answer: &Answer) {
+    fn note(&self, name: PeerName, answer: &LookupResult) {
         let mut looked_up = lock(&self.looked_up);
         let known = looked_up.entry(name).or_default();
         known.lookup = None;
@@ -175,7 +178,7 @@ mod tests {
         Arc::new(Names::new(Arc::new(OneIsDown { lookups: AtomicU64::new(0), until })))
     }
 
-    fn last_byte(found: &Found) -> u8 {
+    fn last_byte(found: &Resolved) -> u8 {
         let SocketAddr::V4(address) = found.addresses[0] else { panic!("an address of IPv4") };
         address.ip().octets()[3]
     }

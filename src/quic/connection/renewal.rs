@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::endpoint::Renewable;
+use super::endpoint::ReloadableEndpoint;
 use crate::application::access::Principal;
 use crate::base::primitives::lock;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
@@ -28,7 +28,7 @@ pub struct CertificateReloader {
 }
 
 /// An endpoint that several reloaders may have: that of a client, and that of the node to which it belongs.
-type SharedEndpoint = Arc<Mutex<Renewable>>;
+type SharedEndpoint = Arc<Mutex<ReloadableEndpoint>>;
 
 /// The reason why a [`CertificateReloader`] rejected new credentials. The previous ones stay in use.
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +169,7 @@ impl CertificateReloader {
         }
     }
 
-    pub(in crate::quic) fn add(&self, endpoint: Renewable) {
+    pub(in crate::quic) fn add(&self, endpoint: ReloadableEndpoint) {
         // Prometheus would miss the first renewal if the counter appeared with it.
         metrics::counter!("rivven_certificates_renewed_total").increment(0);
         lock(&self.endpoints).push(Arc::new(Mutex::new(endpoint)));

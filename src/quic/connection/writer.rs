@@ -22,18 +22,22 @@ pub(in crate::quic) const BATCH_BYTES: usize = 4 * 1024;
 
 /// The queue in which the writers of one connection wait.
 #[derive(Clone, Default)]
-pub(in crate::quic) struct Turns(Arc<Mutex<()>>);
+pub(in crate::quic) struct WriterQueue(Arc<Mutex<()>>);
 
 /// The sending side of a stream.
 pub(in crate::quic) struct FrameWriter {
     pub(in crate::quic) stream: SendStream,
-    turns: Turns,
+    turns: WriterQueue,
     /// Time within which the peer must make room for each piece.
     patience: Option<Duration>,
 }
 
 impl FrameWriter {
-    pub(in crate::quic) fn new(stream: SendStream, turns: Turns, patience: Option<Duration>) -> FrameWriter {
+    pub(in crate::quic) fn new(
+        stream: SendStream,
+        turns: WriterQueue,
+        patience: Option<Duration>,
+    ) -> FrameWriter {
         FrameWriter { stream, turns, patience }
     }
 

@@ -16,7 +16,7 @@ use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::node::Input;
 use crate::quic::connection::closing;
-use crate::quic::connection::endpoint::{self, Renewable, Use};
+use crate::quic::connection::endpoint::{self, EndpointRole, ReloadableEndpoint};
 use crate::quic::{Credentials, EndpointError, Environment};
 use crate::swim::Output;
 
@@ -39,8 +39,9 @@ impl NodeGossip {
         cluster: ClusterName,
         own: NodeId,
         node: Handle,
-    ) -> Result<(NodeGossip, Renewable), EndpointError> {
-        let (endpoint, renewable) = endpoint::open(environment, credentials, &Use::Gossip(Arc::default()))?;
+    ) -> Result<(NodeGossip, ReloadableEndpoint), EndpointError> {
+        let (endpoint, renewable) =
+            endpoint::open(environment, credentials, &EndpointRole::Gossip(Arc::default()))?;
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
         let gossip = Gossip::start(endpoint, cluster, own, incoming, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));

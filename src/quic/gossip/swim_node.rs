@@ -14,7 +14,7 @@ use super::port::Port;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock as _, TokioClock};
 use crate::node::Caller;
-use crate::quic::connection::endpoint::{self, Use};
+use crate::quic::connection::endpoint::{self, EndpointRole};
 use crate::quic::{
     CertificateReloader, Credentials, CredentialsError, EndpointError, Environment, Identity,
     development_authority,
@@ -243,7 +243,7 @@ impl SwimNode {
         let (id, cluster, credentials) = identify(&config, &environment)?;
         let resumed = Arc::default();
         let (endpoint, renewable) =
-            endpoint::open(&environment, &credentials, &Use::Gossip(Arc::clone(&resumed)))?;
+            endpoint::open(&environment, &credentials, &EndpointRole::Gossip(Arc::clone(&resumed)))?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
         let clock = TokioClock::start();

@@ -18,9 +18,9 @@ use socket2::Type;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Application, Outcome, Setting};
+use super::{JoinRequest, Outcome, Setting};
 use crate::base::id::{NodeId, PeerName};
-use crate::cluster_state::enrollment::{Former, Newcomer};
+use crate::cluster_state::enrollment::{JoiningNode, ReplacedMember};
 use crate::node::{Members, Part};
 use crate::quic::connection::socket::bind;
 use crate::quic::{Client, TokenError};
@@ -36,8 +36,8 @@ const ADDRESSES_MAX: usize = 8;
 pub(super) type Nonce = [u8; 16];
 
 #[derive(Deserialize, Serialize)]
-pub(super) struct Inquiry {
-    pub(super) application: Application,
+pub(super) struct InspectionRequest {
+    pub(super) application: JoinRequest,
     pub(super) nonce: Nonce,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Inspection {
     /// The addresses to which the member has sent the datagram, or why it has not.
     pub(super) probed: Result<Vec<SocketAddr>, String>,
     /// The member that the node would replace.
-    pub(crate) former: Option<Former>,
+    pub(crate) former: Option<ReplacedMember>,
     /// The voters that the leader has not heard lately.
     pub(crate) silent: Vec<NodeId>,
     /// The member's settings that differ from the defaults, and do not depend on the host.
@@ -56,12 +56,12 @@ pub(crate) struct Inspection {
 
 /// Inspects a joining node that has proved possession of its keys.
 pub(super) async fn inspect(
-    mut newcomer: Newcomer,
+    mut newcomer: JoiningNode,
     nonce: Nonce,
     client: &Client,
     settings: Vec<Setting>,
 ) -> Result<Inspection, Outcome> {
-    let preview = async |newcomer: &Newcomer| match client.preview(newcomer.clone()).await {
+    let preview = async |newcomer: &JoiningNode| match client.preview(newcomer.clone()).await {
         Ok(former) => Ok(former),
         Err(TokenError::Refused(refusal)) => Err(Outcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {

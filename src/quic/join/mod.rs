@@ -23,13 +23,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::codec;
 use crate::base::id::{ClusterName, NodeId, PeerName};
-use crate::cluster_state::enrollment::{JoinRefusal, Newcomer};
+use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode};
 use crate::node::Caller;
 use crate::quic::{Credentials, Identity};
 
 #[derive(Deserialize, Serialize)]
-struct Application {
-    newcomer: Newcomer,
+struct JoinRequest {
+    newcomer: JoiningNode,
     /// Signatures of the token's key and of the joining node's key.
     signatures: [Vec<u8>; 2],
 }
@@ -109,7 +109,7 @@ pub(crate) struct Setting {
 }
 
 /// Returns the bytes that a joining node signs on this connection.
-fn challenge(connection: &Connection, newcomer: &Newcomer) -> Option<[u8; 32]> {
+fn challenge(connection: &Connection, newcomer: &JoiningNode) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(newcomer)).ok()?;
     Some(bytes)
@@ -120,9 +120,9 @@ impl Welcome {
     #[must_use]
     #[doc(hidden)]
     pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
-        let _ = codec::decode_borrowed::<inspection::Inquiry>(bytes);
+        let _ = codec::decode_borrowed::<inspection::InspectionRequest>(bytes);
         let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
-        let request = codec::decode_borrowed::<Application>(bytes).ok();
+        let request = codec::decode_borrowed::<JoinRequest>(bytes).ok();
         (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
     }
 }

@@ -12,13 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::reception::admit;
-use super::{Application, JoinError, Outcome, SharedSettings, Welcome, challenge};
+use super::{JoinError, JoinRequest, Outcome, SharedSettings, Welcome, challenge};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
-use crate::cluster_state::enrollment::{JoinRefusal, Newcomer, PublicKey};
+use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
 use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
-use crate::quic::connection::endpoint::joining::{Applicant, NotConnected, has_proof};
+use crate::quic::connection::endpoint::joining::{JoinEndpoint, NotConnected, has_proof};
 use crate::quic::tls::token::JoinToken;
 
 /// Pause between two attempts.
@@ -75,7 +75,7 @@ impl JoinConfig {
     /// Fails if the cluster rejects the token, if the peer cannot be authenticated, or if the timeout expires.
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
-        let applicant = Applicant::open(environment.clone(), self.token.clone())?;
+        let applicant = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         let attempts = AtomicU64::new(0);
         let attempt = || async {
             let connection = self.connect(environment, &applicant, &attempts).await?;
@@ -102,10 +102,10 @@ impl JoinConfig {
         key: &str,
         bind: SocketAddr,
     ) -> Result<Option<super::inspection::Inspection>, JoinError> {
-        use super::inspection::{Inquiry, Inspection, Listener};
+        use super::inspection::{Inspection, InspectionRequest, Listener};
 
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
-        let mut applicant = Applicant::open(environment.clone(), self.token.clone())?;
+        let mut applicant = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         applicant.inspects = true;
         let (attempts, mut nonce) = (AtomicU64::new(0), [0; 16]);
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
@@ -115,7 +115,7 @@ impl JoinConfig {
             if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
                 return Ok(None);
             }
-            let inquiry = Inquiry { application: self.application(&connection, &key)?, nonce };
+            let inquiry = InspectionRequest { application: self.application(&connection, &key)?, nonce };
             let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &inquiry).await? {
                 Ok(inspection) => inspection,
                 Err(outcome) => return Result::<Welcome, JoinError>::from(outcome).map(|_| None),
@@ -145,7 +145,7 @@ impl JoinConfig {
     }
 
     /// Signs the application with the token, for a leader that does not see this node's connection.
-    fn proof(&self, newcomer: &Newcomer) -> Vec<u8> {
+    fn proof(&self, newcomer: &JoiningNode) -> Vec<u8> {
         self.token.key_pair().sign(&newcomer.statement()).as_ref().to_vec()
     }
 
@@ -183,8 +183,8 @@ impl JoinConfig {
         }
     }
 
-    fn newcomer(&self, key: PublicKey) -> Newcomer {
-        Newcomer {
+    fn newcomer(&self, key: PublicKey) -> JoiningNode {
+        JoiningNode {
             token: self.token.public_key(),
             key,
             address: self.address.clone(),
@@ -197,7 +197,7 @@ impl JoinConfig {
     async fn connect(
         &self,
         environment: &Environment,
-        applicant: &Applicant,
+        applicant: &JoinEndpoint,
         attempts: &AtomicU64,
     ) -> Result<Connection, JoinError> {
         let (mut addresses, mut errors) = (Vec::new(), Vec::new());
@@ -231,7 +231,7 @@ impl JoinConfig {
         }))
     }
 
-    fn application(&self, connection: &Connection, key: &KeyPair) -> Result<Application, JoinError> {
+    fn application(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
         let own = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
         let newcomer = self.newcomer(own);
         let signed = challenge(connection, &newcomer).ok_or(JoinRefusal::Forged)?;
@@ -239,7 +239,7 @@ impl JoinConfig {
             self.token.key_pair().sign(&signed).as_ref().to_vec(),
             key.sign(&signed).map_err(|_| JoinError::Key)?,
         ];
-        Ok(Application { newcomer, signatures })
+        Ok(JoinRequest { newcomer, signatures })
     }
 }
 
@@ -268,7 +268,7 @@ async fn exchange<T: DeserializeOwned>(
 }
 
 /// Waits briefly, so that the member learns that the connection has ended, and why.
-async fn say_goodbye(applicant: &Applicant) {
+async fn say_goodbye(applicant: &JoinEndpoint) {
     let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
 }
 
@@ -288,7 +288,7 @@ mod tests {
             .found(&"prod".parse().unwrap(), &address.parse().unwrap(), &NodeOptions::default())
             .unwrap();
         let _node = RaftNode::from_file(founder.file(), KeyValue::default()).await.unwrap();
-        let applicant = Applicant::open(Environment::for_client().unwrap(), token.clone()).unwrap();
+        let applicant = JoinEndpoint::open(Environment::for_client().unwrap(), token.clone()).unwrap();
         let connect =
             async |attempt| applicant.connect(address.parse().unwrap(), attempt).await.ok().unwrap();
         let config = JoinConfig::new(token, Vec::new(), "127.0.0.1:17351".parse().unwrap());

@@ -9,16 +9,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::inspection::{Inquiry, inspect};
-use super::{Application, Outcome, SharedSettings, Welcome, challenge};
+use super::inspection::{InspectionRequest, inspect};
+use super::{JoinRequest, Outcome, SharedSettings, Welcome, challenge};
 use crate::base::codec;
-use crate::cluster_state::enrollment::{Answer, JoinRefusal, Newcomer, Order};
+use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoiningNode};
 use crate::driver::audit::Audit;
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
-use crate::quic::server::newcomers::Newcomers;
+use crate::quic::server::newcomers::JoinQueue;
 
 /// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
 const NEWCOMERS_MAX: usize = 16;
@@ -33,7 +33,7 @@ const RESULTS: [&str; 9] =
 pub(in crate::quic) fn open(
     client: Client,
     settings: SharedSettings,
-) -> (Newcomers, impl Future<Output = ()>) {
+) -> (JoinQueue, impl Future<Output = ()>) {
     RESULTS
         .into_iter()
         .for_each(|result| metrics::counter!("rivven_joins_total", "result" => result).increment(0));
@@ -61,14 +61,14 @@ async fn serve(
     let (mut answer, mut request) = connection.accept_bi().await.ok()?;
     let request = request.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
-        let Inquiry { application, nonce } = codec::decode_borrowed(&request).ok()?;
+        let InspectionRequest { application, nonce } = codec::decode_borrowed(&request).ok()?;
         let inspected = match verify(&connection, application) {
             Ok(newcomer) => inspect(newcomer, nonce, &client, settings.changed).await,
             Err(refusal) => Err(Outcome::Refused(refusal)),
         };
         (codec::encode(&inspected), inspected.err())
     } else {
-        let (application, proof): (Application, _) = if has_proof(&connection) {
+        let (application, proof): (JoinRequest, _) = if has_proof(&connection) {
             codec::decode_borrowed(&request).map(|(application, proof)| (application, Some(proof))).ok()?
         } else {
             (codec::decode_borrowed(&request).ok()?, None)
@@ -102,8 +102,8 @@ async fn serve(
 /// Checks that a joining node has both private keys.
 fn verify(
     connection: &Connection,
-    Application { newcomer, signatures }: Application,
-) -> Result<Newcomer, JoinRefusal> {
+    JoinRequest { newcomer, signatures }: JoinRequest,
+) -> Result<JoiningNode, JoinRefusal> {
     let is_proved = challenge(connection, &newcomer).is_some_and(|signed| {
         let mut proofs = [newcomer.token, newcomer.key].into_iter().zip(signatures);
         proofs
@@ -114,28 +114,30 @@ fn verify(
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.
 pub(super) async fn admit(
-    newcomer: Newcomer,
+    newcomer: JoiningNode,
     proof: Option<Vec<u8>>,
     client: &Client,
     settings: SharedSettings,
 ) -> Outcome {
     // A leader of an earlier release cannot decode the proof, so it is sent only on request.
     let ask = async {
-        match (client.enroll(Order::Admit(newcomer.clone())).await, proof) {
-            (Ok(Answer::NeedsProof), Some(proof)) => client.enroll(Order::AdmitProved(newcomer, proof)).await,
+        match (client.enroll(EnrollmentRequest::Admit(newcomer.clone())).await, proof) {
+            (Ok(EnrollmentResponse::NeedsProof), Some(proof)) => {
+                client.enroll(EnrollmentRequest::AdmitProved(newcomer, proof)).await
+            }
             (answer, _) => answer,
         }
     };
     match timeout(LEADER_TIMEOUT, ask).await {
-        Ok(Ok(Answer::NeedsProof)) => Outcome::Wait(
+        Ok(Ok(EnrollmentResponse::NeedsProof)) => Outcome::Wait(
             "the cluster is at feature level 5: run `join` with release 0.1.3 or later".to_owned(),
         ),
-        Ok(Ok(Answer::Admitted(node, Some(certificate), members))) => {
+        Ok(Ok(EnrollmentResponse::Admitted(node, Some(certificate), members))) => {
             let authorities =
                 client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();
             Outcome::Welcome(Welcome { node, certificate, authorities, members, settings })
         }
-        Ok(Ok(Answer::Admitted(node, None, _))) => Outcome::Wait(format!(
+        Ok(Ok(EnrollmentResponse::Admitted(node, None, _))) => Outcome::Wait(format!(
             "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
         )),
         Ok(Err(TokenError::Refused(refusal))) => Outcome::Refused(refusal),

@@ -23,7 +23,7 @@ use crate::driver::{
 };
 use crate::flight::Key;
 use crate::node::{Caller, Config, Durable, Node, StartError};
-use crate::quic::server::newcomers::Newcomers;
+use crate::quic::server::newcomers::JoinQueue;
 use crate::quic::{
     BoxFuture, CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport,
     TransportError,
@@ -140,16 +140,16 @@ pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
 
 /// Ties the task of a node to a value that owns the node.
 #[derive(Default)]
-pub(super) struct Tether {
+pub(super) struct OwnerLink {
     /// Completes when the owner is dropped. `None` if the node has no owner.
     pub(super) owner: Option<oneshot::Receiver<Infallible>>,
     /// Temporary directory with the node's data. It is deleted when the node has stopped.
     pub(super) _folder: Option<tempfile::TempDir>,
     /// Queue for the connections of joining nodes, if the owner serves them.
-    pub(super) newcomers: Option<Newcomers>,
+    pub(super) newcomers: Option<JoinQueue>,
 }
 
-impl Tether {
+impl OwnerLink {
     async fn ends(&mut self) {
         match &mut self.owner {
             Some(owner) => _ = owner.await,
@@ -203,13 +203,13 @@ impl NodeBuilder {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        self.start_tethered(Tether::default(), state_machine, observer)
+        self.start_tethered(OwnerLink::default(), state_machine, observer)
     }
 
     /// Starts the node like [`start`](NodeBuilder::start). It stops when its owner is dropped.
     pub(super) fn start_tethered<S, O>(
         self,
-        tether: Tether,
+        tether: OwnerLink,
         state_machine: S,
         observer: O,
     ) -> Result<RunningNode, LaunchError>
@@ -255,7 +255,7 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        self.launch(parts, (ThreadDisk::start, tokio::spawn), Tether::default(), state_machine, observer)
+        self.launch(parts, (ThreadDisk::start, tokio::spawn), OwnerLink::default(), state_machine, observer)
     }
 
     /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
@@ -263,7 +263,7 @@ impl NodeBuilder {
         self,
         parts: Parts<St, C>,
         (start_disk, spawn): (impl FnOnce(St) -> io::Result<D>, impl FnOnce(DriverTask) -> DriverHandle),
-        mut tether: Tether,
+        mut tether: OwnerLink,
         state_machine: S,
         observer: O,
     ) -> Result<RunningNode, LaunchError>

@@ -16,7 +16,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::boxed::{BoxedMachine, OnEvent};
-use super::launch::{DriverHandle, DriverTask, Tether, system};
+use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
@@ -410,7 +410,7 @@ impl RaftNode {
         environment: Environment,
         temporary: Option<tempfile::TempDir>,
         shared: Option<SharedSettings>,
-        start: impl FnOnce(NodeBuilder, Tether) -> F,
+        start: impl FnOnce(NodeBuilder, OwnerLink) -> F,
     ) -> Result<RaftNode, RaftNodeError>
     where
         F: Future<Output = Result<RunningNode, RaftNodeError>>,
@@ -424,7 +424,7 @@ impl RaftNode {
         )?;
         let (newcomers, reception) = shared.map(|settings| reception::open(client.clone(), settings)).unzip();
         let (owner, dropped) = oneshot::channel();
-        let tether = Tether { owner: Some(dropped), _folder: temporary, newcomers };
+        let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
         let running = start(builder, tether).await?;
         client.attach(own_address, running.handle.clone());
         running.renewal.include(client.certificate_reloader());

@@ -18,15 +18,15 @@ const BYTES_PER_MILLISECOND: u128 = 40_000;
 
 /// The windows of one client connection.
 #[derive(Clone)]
-pub(super) struct Distance {
+pub(super) struct ConnectionWindows {
     connection: Connection,
     /// The size of each window, and the reservation of what exceeds the default.
     window: Arc<Mutex<(u32, Reservation)>>,
 }
 
-impl Distance {
-    pub(super) fn new(connection: Connection, reservation: Reservation) -> Distance {
-        Distance { connection, window: Arc::new(Mutex::new((CALLER_WINDOW_BYTES, reservation))) }
+impl ConnectionWindows {
+    pub(super) fn new(connection: Connection, reservation: Reservation) -> ConnectionWindows {
+        ConnectionWindows { connection, window: Arc::new(Mutex::new((CALLER_WINDOW_BYTES, reservation))) }
     }
 
     /// Widens the windows if the round trip needs that, and the quota has room.

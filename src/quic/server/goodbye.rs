@@ -21,20 +21,23 @@ const STREAMS: u16 = u16::MAX;
 ///
 /// It uses semaphores, which wake their tasks in a fixed order. A watch channel does not, so it cannot be simulated.
 #[derive(Clone)]
-pub(in crate::quic) struct Goodbye {
+pub(in crate::quic) struct ShutdownSignal {
     /// It has no permits, and is closed when the streams are to end.
     signal: Arc<Semaphore>,
     /// One permit for each stream that has not ended.
     streams: Arc<Semaphore>,
 }
 
-impl Default for Goodbye {
-    fn default() -> Goodbye {
-        Goodbye { signal: Arc::new(Semaphore::new(0)), streams: Arc::new(Semaphore::new(STREAMS.into())) }
+impl Default for ShutdownSignal {
+    fn default() -> ShutdownSignal {
+        ShutdownSignal {
+            signal: Arc::new(Semaphore::new(0)),
+            streams: Arc::new(Semaphore::new(STREAMS.into())),
+        }
     }
 }
 
-impl Goodbye {
+impl ShutdownSignal {
     /// Registers a stream until the result is dropped.
     pub(super) fn register(&self) -> Option<SemaphorePermit<'_>> {
         self.streams.try_acquire().ok()

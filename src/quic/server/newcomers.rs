@@ -10,13 +10,13 @@ use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::socket::canonical;
 
 /// Queue of connections, each with a channel that receives a message if the joining node had a valid token.
-pub(crate) type Newcomers = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
+pub(crate) type JoinQueue = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
 
 pub(super) async fn welcome(
     incoming: Incoming,
     endpoint: Endpoint,
     admission: Arc<Admission>,
-    newcomers: Newcomers,
+    newcomers: JoinQueue,
 ) {
     let from = canonical(incoming.remote_address()).ip();
     let Some(connection) =

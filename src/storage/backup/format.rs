@@ -68,7 +68,7 @@ pub(crate) struct Head {
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) enum Piece {
+pub(crate) enum BackupFrame {
     Head(Box<Head>),
     /// Changes that rebuild the logs of partitions.
     Part(Vec<Change>),
@@ -117,7 +117,7 @@ impl<W: Write> Writer<W> {
         if self.part_bytes >= PART_BYTES { self.end_part() } else { Ok(()) }
     }
 
-    pub(crate) fn put(&mut self, piece: &Piece) -> io::Result<()> {
+    pub(crate) fn put(&mut self, piece: &BackupFrame) -> io::Result<()> {
         self.end_part()?;
         let bytes = codec::encode(piece);
         self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
@@ -129,7 +129,7 @@ impl<W: Write> Writer<W> {
 
     pub(crate) fn end(&mut self) -> io::Result<()> {
         self.end_part()?;
-        self.put(&Piece::End(self.parts))?;
+        self.put(&BackupFrame::End(self.parts))?;
         self.out.flush()
     }
 
@@ -137,7 +137,7 @@ impl<W: Write> Writer<W> {
         if self.part.is_empty() {
             return Ok(());
         }
-        let part = Piece::Part(core::mem::take(&mut self.part));
+        let part = BackupFrame::Part(core::mem::take(&mut self.part));
         (self.parts, self.part_bytes) = (self.parts + 1, 0);
         self.put(&part)
     }
@@ -176,22 +176,25 @@ impl<R: Read> Reader<R> {
         let (mut state, mut entries, mut is_of_cluster) = (Vec::new(), Vec::new(), false);
         loop {
             match self.piece()? {
-                Piece::Head(head) if !is_of_cluster => return Ok((*head, false)),
-                Piece::Head(head) => {
+                BackupFrame::Head(head) if !is_of_cluster => return Ok((*head, false)),
+                BackupFrame::Head(head) => {
                     let snapshot = Snapshot { state: state.into(), ..head.snapshot };
                     return Ok((Head { snapshot, entries, ..*head }, true));
                 }
-                Piece::OfCluster => is_of_cluster = true,
-                Piece::Snapshot(bytes) => state.extend_from_slice(&bytes),
-                Piece::Entries(more) => entries.extend(more),
-                Piece::Part(_) | Piece::End(_) | Piece::Database(_) | Piece::Copied(..) => {
+                BackupFrame::OfCluster => is_of_cluster = true,
+                BackupFrame::Snapshot(bytes) => state.extend_from_slice(&bytes),
+                BackupFrame::Entries(more) => entries.extend(more),
+                BackupFrame::Part(_)
+                | BackupFrame::End(_)
+                | BackupFrame::Database(_)
+                | BackupFrame::Copied(..) => {
                     return Err(BackupError::Damaged("it does not begin with a header".to_owned()));
                 }
             }
         }
     }
 
-    pub(super) fn piece(&mut self) -> Result<Piece, BackupError> {
+    pub(super) fn piece(&mut self) -> Result<BackupFrame, BackupError> {
         let torn = |_| BackupError::Damaged("it is truncated".to_owned());
         let (mut length, mut expected) = ([0; 8], [0; 8]);
         self.input.read_exact(&mut length).map_err(torn)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use super::error::{BackupError, Gap};
-use super::format::{Head, Piece, Reader, record_bytes};
+use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::Replica;
 use crate::application::state_machine::{DatabaseError, Stored};
@@ -74,7 +74,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if it is damaged or cannot be read.
     pub fn verify(mut self) -> Result<(), BackupError> {
-        while !matches!(self.reader.piece()?, Piece::End(_)) {}
+        while !matches!(self.reader.piece()?, BackupFrame::End(_)) {}
         Ok(())
     }
 
@@ -172,24 +172,26 @@ impl<R: Read> Backup<R> {
         let (mut logs, mut copies) = (RestoredLogs::default(), None);
         loop {
             match (self.reader.piece()?, &metadata) {
-                (Piece::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,
-                (Piece::Database(part), _) => import(&part)?,
-                (Piece::Copied(topics, gaps), Some(metadata)) => {
+                (BackupFrame::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,
+                (BackupFrame::Database(part), _) => import(&part)?,
+                (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
                     copies = Some(logs.copies(&self.head.owner, metadata, &topics));
                 }
-                (Piece::End(count), _) if count == logs.parts && copies.is_some() == self.is_of_cluster => {
+                (BackupFrame::End(count), _)
+                    if count == logs.parts && copies.is_some() == self.is_of_cluster =>
+                {
                     return Ok((logs, copies));
                 }
-                (Piece::End(_), _) => {
+                (BackupFrame::End(_), _) => {
                     return Err(BackupError::Damaged("some of its parts are missing".to_owned()));
                 }
                 (
-                    Piece::Head(_)
-                    | Piece::OfCluster
-                    | Piece::Snapshot(_)
-                    | Piece::Entries(_)
-                    | Piece::Copied(..),
+                    BackupFrame::Head(_)
+                    | BackupFrame::OfCluster
+                    | BackupFrame::Snapshot(_)
+                    | BackupFrame::Entries(_)
+                    | BackupFrame::Copied(..),
                     _,
                 ) => {
                     return Err(BackupError::Damaged("its pieces are in the wrong order".to_owned()));

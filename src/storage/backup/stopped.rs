@@ -5,7 +5,7 @@ use std::io::Write;
 
 use super::database;
 use super::error::{BackupError, Gap, OnGap};
-use super::format::{Format, Head, Piece, Writer};
+use super::format::{BackupFrame, Format, Head, Writer};
 use super::summary::{Contents, Report};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PartitionId;
@@ -58,7 +58,7 @@ pub fn back_up_with(
         (entries.last().map_or(snapshot.at, |entry| entry.at).index, logs.iter().count());
     let mut writer =
         Writer::begin(out, Format { has_database: replica.is_some(), is_interleaved: partitions > 1 })?;
-    writer.put(&Piece::Head(Box::new(Head {
+    writer.put(&BackupFrame::Head(Box::new(Head {
         owner: owner.clone(),
         snapshot,
         entries,
@@ -67,7 +67,7 @@ pub fn back_up_with(
     })))?;
     let gaps = write_logs(storage, (&logs, &metadata), on_gap, &mut writer)?;
     if let Some(replica) = replica {
-        database::export(&replica, |part| writer.put(&Piece::Database(part)))?;
+        database::export(&replica, |part| writer.put(&BackupFrame::Database(part)))?;
     }
     writer.end()?;
     let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };

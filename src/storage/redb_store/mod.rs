@@ -54,18 +54,18 @@ const PART_BYTES: usize = 256 * 1024;
 
 /// Record that names the current snapshot. The state of the snapshot is in another table.
 #[derive(serde::Deserialize, serde::Serialize)]
-struct Named {
+struct SnapshotRecord {
     at: Position,
     membership: Membership,
     length: u64,
     checksum: u64,
 }
 
-impl Named {
-    fn of(snapshot: &Snapshot) -> Named {
+impl SnapshotRecord {
+    fn of(snapshot: &Snapshot) -> SnapshotRecord {
         let length = to_u64(snapshot.state.len());
         let checksum = xxh3_64(&snapshot.state);
-        Named { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
+        SnapshotRecord { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
     }
 }
 
@@ -255,7 +255,7 @@ impl RedbStorage {
             }
             entries.push(entry);
         }
-        let snapshot = match self.read_meta::<Named>(&meta, "snapshot")? {
+        let snapshot = match self.read_meta::<SnapshotRecord>(&meta, "snapshot")? {
             Some(named) => Some(self.read_snapshot(&transaction, named)?),
             None => None,
         };
@@ -353,7 +353,7 @@ impl RedbStorage {
         if !is_saved {
             self.put_parts(snapshots, snapshot)?;
         }
-        self.put_meta(meta, "snapshot", &Named::of(snapshot))
+        self.put_meta(meta, "snapshot", &SnapshotRecord::of(snapshot))
     }
 
     /// Writes the state of a snapshot in parts. An empty state is one empty part.
@@ -371,7 +371,7 @@ impl RedbStorage {
         let transaction = self.begin_write()?;
         {
             let meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
-            let named = self.read_meta::<Named>(&meta, "snapshot")?.map(|named| named.at);
+            let named = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|named| named.at);
             let mut snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
             let is_named = |key: (u64, u64, u64)| {
                 named.is_some_and(|at| (at.index.value(), at.term.value()) == (key.0, key.1))
@@ -389,7 +389,7 @@ impl RedbStorage {
     fn read_snapshot(
         &self,
         transaction: &redb::ReadTransaction,
-        named: Named,
+        named: SnapshotRecord,
     ) -> Result<Snapshot, StorageError> {
         let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
         let mut state = BytesMut::new();
@@ -398,7 +398,7 @@ impl RedbStorage {
             state.extend_from_slice(part.value());
         }
         let snapshot = Snapshot { at: named.at, membership: named.membership.clone(), state: state.freeze() };
-        let found = Named::of(&snapshot);
+        let found = SnapshotRecord::of(&snapshot);
         if (found.length, found.checksum) != (named.length, named.checksum) {
             let reason = format!(
                 "it has {} bytes with checksum {:016x}, not {} with {:016x}",

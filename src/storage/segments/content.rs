@@ -6,7 +6,7 @@
 use std::io;
 
 use super::format::Record;
-use super::logs::{self, Found, PayloadLocation};
+use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
     ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,
 };
@@ -45,7 +45,7 @@ pub(super) struct Decoded {
 
 impl Decoded {
     /// Returns its changes of partition logs.
-    pub(super) fn changes(&self) -> impl Iterator<Item = Found<'_>> {
+    pub(super) fn changes(&self) -> impl Iterator<Item = LocatedChange<'_>> {
         logs::found(self.record.logs(), self.segment, self.payloads_at)
     }
 
@@ -148,7 +148,7 @@ impl Content {
             return logs::is_sealed(head, header.serial).then_some(Decoded { damaged, ..decoded });
         }
         let changes =
-            decoded.changes().filter(|found| !matches!(found, Found::Changed(_, What::Committed(_))));
+            decoded.changes().filter(|found| !matches!(found, LocatedChange::Changed(_, What::Committed(_))));
         let ends_with_length = changes.last()?.batch().is_some();
         let is_plausible = *damaged.first()? > decoded.payloads_at || ends_with_length;
         is_plausible.then_some(Decoded { damaged, is_confirmed: false, ..decoded })
@@ -194,7 +194,7 @@ impl Content {
         };
         let (byte, mask) = (to_usize(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
         self.bytes[byte] ^= mask;
-        let confirms = |found: Found<'_>| {
+        let confirms = |found: LocatedChange<'_>| {
             let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
             payload.contains(&byte) && records::is_sound(&self.bytes[payload])
         };

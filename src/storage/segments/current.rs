@@ -113,14 +113,14 @@ impl<F: Folder> Current<F> {
 
 /// The segment that is being emptied.
 #[derive(Debug, Default)]
-pub(super) struct Mover {
+pub(super) struct SegmentCompaction {
     pub(super) segment: u64,
     /// Logs that may still have batches in it, each with the offset before which it has none.
     pub(super) left: VecDeque<(PartitionId, Offset)>,
     pub(super) is_damaged: bool,
 }
 
-impl Mover {
+impl SegmentCompaction {
     pub(super) fn is_idle(&self) -> bool {
         self.left.is_empty()
     }

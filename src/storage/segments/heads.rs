@@ -7,8 +7,8 @@
 use core::ops::Range;
 use std::collections::BTreeMap;
 
-use super::index::Stretch;
-use super::logs::{Found, PayloadLocation};
+use super::index::LogExtent;
+use super::logs::{LocatedChange, PayloadLocation};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
 use crate::base::time::WallSeconds;
@@ -52,7 +52,7 @@ impl Heads {
     pub(super) fn find(
         &self,
         partition: PartitionId,
-        stretch: &Stretch,
+        stretch: &LogExtent,
         from: Offset,
     ) -> Vec<Entry<PayloadLocation>> {
         let mut end = stretch.end;
@@ -67,13 +67,13 @@ impl Heads {
     }
 
     /// Returns the offset after missing records that begin at `from`.
-    pub(super) fn end_of_gap(&self, partition: PartitionId, stretch: &Stretch, from: Offset) -> Offset {
+    pub(super) fn end_of_gap(&self, partition: PartitionId, stretch: &LogExtent, from: Offset) -> Offset {
         let later = self.of(partition, stretch).map(|block| block.first).filter(|first| from < *first);
         later.fold(stretch.end, Offset::min)
     }
 
     /// Returns the offsets in a stretch whose batches are missing or have no payload.
-    pub(super) fn lost(&self, partition: PartitionId, stretch: &Stretch) -> Vec<Range<Offset>> {
+    pub(super) fn lost(&self, partition: PartitionId, stretch: &LogExtent) -> Vec<Range<Offset>> {
         let (mut lost, mut from) = (Vec::new(), stretch.first);
         while from < stretch.end {
             let found = self.find(partition, stretch, from);
@@ -88,7 +88,7 @@ impl Heads {
 
     /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
     /// lost.
-    fn of(&self, partition: PartitionId, stretch: &Stretch) -> impl DoubleEndedIterator<Item = &Block> {
+    fn of(&self, partition: PartitionId, stretch: &LogExtent) -> impl DoubleEndedIterator<Item = &Block> {
         self.blocks.get(&partition).into_iter().flatten().filter(|block| block.epoch == stretch.epoch)
     }
 
@@ -98,7 +98,7 @@ impl Heads {
     }
 
     /// Applies the next change of a log.
-    pub(super) fn note(&mut self, found: &Found<'_>) {
+    pub(super) fn note(&mut self, found: &LocatedChange<'_>) {
         let Some((partition, entry)) = found.batch() else { return };
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
         self.has_placeholders |= length == 0;

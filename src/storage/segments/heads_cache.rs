@@ -6,7 +6,7 @@ use std::io;
 use super::content::{Content, Fault};
 use super::current::Full;
 use super::heads::Heads;
-use super::logs::Found;
+use super::logs::LocatedChange;
 use super::spares::segment_name;
 use crate::partition::log::Entry;
 use crate::storage::folder::{Folder, is_lost};
@@ -32,7 +32,7 @@ impl HeadsCache {
     }
 
     /// Applies a change of a log that was written to `segment`.
-    pub(super) fn note(&mut self, segment: u64, found: &Found<'_>) {
+    pub(super) fn note(&mut self, segment: u64, found: &LocatedChange<'_>) {
         if let Some((_, heads)) = self.segments.get_mut(&segment) {
             heads.note(found);
         }
@@ -97,7 +97,7 @@ pub(super) fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result
                 for found in decoded.changes() {
                     let Some((partition, entry)) = found.batch() else { continue };
                     let length = if decoded.has_lost(entry) { 0 } else { entry.length };
-                    heads.note(&Found::Moved(partition, Entry { length, ..entry.clone() }));
+                    heads.note(&LocatedChange::Moved(partition, Entry { length, ..entry.clone() }));
                 }
             });
             (heads.has_holes, heads.corrections) = (heads.has_holes || hole.is_some(), content.corrections);
@@ -129,7 +129,7 @@ mod tests {
                 let entry =
                     Entry { first, epoch, count: 1, stamp: None, time: WallSeconds(1), length: 100, records };
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
-                heads_cache.note(segment, &Found::Appended(partition, entry));
+                heads_cache.note(segment, &LocatedChange::Appended(partition, entry));
             }
         }
         heads_cache.begin(6);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::logs::{Found, LogState, PayloadLocation};
+use super::logs::{LocatedChange, LogState, PayloadLocation};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
 use crate::partition::log::{Entry, What};
 
@@ -32,12 +32,12 @@ struct Log {
     end: Offset,
     high_watermark: Offset,
     /// Parts of the log, in order and without gaps.
-    stretches: VecDeque<Stretch>,
+    stretches: VecDeque<LogExtent>,
 }
 
 /// A contiguous part of a log in one segment, of one leader epoch.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Stretch {
+pub(super) struct LogExtent {
     pub(super) first: Offset,
     pub(super) end: Offset,
     pub(super) epoch: LeaderEpoch,
@@ -53,10 +53,10 @@ struct Live {
     bytes: u64,
 }
 
-impl Stretch {
-    fn of(entry: &Entry<PayloadLocation>) -> Stretch {
+impl LogExtent {
+    fn of(entry: &Entry<PayloadLocation>) -> LogExtent {
         let bytes = u64::from(entry.length) + BATCH_BYTES;
-        Stretch {
+        LogExtent {
             first: entry.first,
             end: entry.end(),
             epoch: entry.epoch,
@@ -65,16 +65,16 @@ impl Stretch {
         }
     }
 
-    fn continues_with(&self, next: &Stretch) -> bool {
+    fn continues_with(&self, next: &LogExtent) -> bool {
         (self.segment, self.epoch, self.end) == (next.segment, next.epoch, next.first)
     }
 
     /// Returns the part between these offsets. Its size in bytes is estimated.
-    fn between(&self, first: Offset, end: Offset) -> Stretch {
+    fn between(&self, first: Offset, end: Offset) -> LogExtent {
         let (first, end) = (self.first.max(first), self.end.min(end));
         let length = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
         let share = u128::from(self.bytes) * length(first, end) / length(self.first, self.end).max(1);
-        Stretch { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
+        LogExtent { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
     }
 
     fn is_empty(&self) -> bool {
@@ -98,7 +98,7 @@ impl Index {
 
     /// Returns whether the segments from `first` on contain every record of every log.
     pub(super) fn is_whole_from(&self, first: u64) -> bool {
-        let follow = |at: Offset, next: &Stretch| (next.first <= at).then_some(next.end);
+        let follow = |at: Offset, next: &LogExtent| (next.first <= at).then_some(next.end);
         let is_whole = |log: &Log| log.stretches.iter().try_fold(log.start, follow) == Some(log.end);
         self.live.range(..first).next().is_none() && self.logs.values().all(is_whole)
     }
@@ -127,32 +127,32 @@ impl Index {
     }
 
     /// Returns the parts of a log from the offset `from` on.
-    pub(super) fn stretches(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = Stretch> {
+    pub(super) fn stretches(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
         let all = self.logs.get(&partition).map(|log| &log.stretches);
         let place = all.map_or(0, |all| all.partition_point(|stretch| stretch.end <= from));
         all.into_iter().flatten().skip(place).copied()
     }
 
     /// Returns the parts of all logs.
-    pub(super) fn all_stretches(&self) -> impl Iterator<Item = (PartitionId, &Stretch)> {
+    pub(super) fn all_stretches(&self) -> impl Iterator<Item = (PartitionId, &LogExtent)> {
         self.logs
             .iter()
             .flat_map(|(partition, log)| log.stretches.iter().map(|stretch| (*partition, stretch)))
     }
 
     /// Applies a change of a log that was written.
-    pub(super) fn note(&mut self, found: &Found<'_>) {
+    pub(super) fn note(&mut self, found: &LocatedChange<'_>) {
         match found {
-            Found::Appended(partition, entry) => self.append(*partition, entry),
-            Found::Moved(partition, entry) => self.place(*partition, entry),
-            Found::Changed(partition, what) => self.change(*partition, what),
+            LocatedChange::Appended(partition, entry) => self.append(*partition, entry),
+            LocatedChange::Moved(partition, entry) => self.place(*partition, entry),
+            LocatedChange::Changed(partition, what) => self.change(*partition, what),
         }
     }
 
     fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
         let log = self.logs.entry(partition).or_insert_with(|| Log::new(Offset::default()));
         log.end = entry.end();
-        let new = Stretch::of(entry);
+        let new = LogExtent::of(entry);
         let live = self.live.entry(new.segment).or_default();
         live.bytes += new.bytes;
         match log.stretches.back_mut() {
@@ -171,20 +171,20 @@ impl Index {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         let from = entry.first.max(log.start);
         let place = log.stretches.partition_point(|stretch| stretch.end <= from);
-        let new = Stretch { first: from, ..Stretch::of(entry) };
+        let new = LogExtent { first: from, ..LogExtent::of(entry) };
         // At a start, the earlier place of the batch may be in a segment that was released.
         let is_known = log.stretches.get(place).is_some_and(|old| old.first <= from);
         let old = is_known.then(|| log.stretches.remove(place)).flatten();
         let old = old.inspect(|old| forget(&mut self.live, old)).unwrap_or(new);
         let before = old.between(old.first, from);
         // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
-        let after = Stretch {
+        let after = LogExtent {
             bytes: old.bytes.saturating_sub(before.bytes + new.bytes),
             ..old.between(new.end, old.end)
         };
         let mut next = place;
         for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
-            let joins = |last: &&mut Stretch| last.continues_with(&part);
+            let joins = |last: &&mut LogExtent| last.continues_with(&part);
             let last = next.checked_sub(1).and_then(|last| log.stretches.get_mut(last)).filter(joins);
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
@@ -248,7 +248,7 @@ impl Log {
     /// Removes the parts before the start and after the end of the log.
     fn cut(&mut self, live: &mut BTreeMap<u64, Live>) {
         let (start, end) = (self.start, self.end);
-        let is_outside = |stretch: &mut Stretch| stretch.first < start || end < stretch.end;
+        let is_outside = |stretch: &mut LogExtent| stretch.first < start || end < stretch.end;
         while let Some(first) = self.stretches.pop_front_if(is_outside) {
             forget(live, &first);
             if let Some(left) = keep(live, first.between(start, end)) {
@@ -266,7 +266,7 @@ impl Log {
     }
 }
 
-fn keep(live: &mut BTreeMap<u64, Live>, left: Stretch) -> Option<Stretch> {
+fn keep(live: &mut BTreeMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
     if left.is_empty() {
         return None;
     }
@@ -276,7 +276,7 @@ fn keep(live: &mut BTreeMap<u64, Live>, left: Stretch) -> Option<Stretch> {
 }
 
 /// Subtracts a removed stretch from the live data of its segment.
-fn forget(live: &mut BTreeMap<u64, Live>, gone: &Stretch) {
+fn forget(live: &mut BTreeMap<u64, Live>, gone: &LogExtent) {
     let Some(segment) = live.get_mut(&gone.segment) else { return };
     (segment.stretches, segment.bytes) = (segment.stretches - 1, segment.bytes - gone.bytes);
     if segment.stretches == 0 {

@@ -63,11 +63,11 @@ pub(super) struct LogState {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LogRecord {
     partition: PartitionId,
-    what: LogWhat,
+    what: LogOperation,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-enum LogWhat {
+enum LogOperation {
     /// Appends a batch.
     Append(Head),
     /// Moves a batch to this record from an earlier one.
@@ -101,25 +101,25 @@ impl Head {
 
 /// Changes of partition logs in a write batch, and the payloads that belong to them.
 #[derive(Debug, Default)]
-pub(super) struct Writing {
+pub(super) struct LogWrites {
     pub(super) records: Vec<LogRecord>,
     payloads: Vec<Bytes>,
 }
 
-impl Writing {
-    pub(super) fn of(changes: &[log::Change]) -> Writing {
-        let mut writing = Writing::default();
+impl LogWrites {
+    pub(super) fn of(changes: &[log::Change]) -> LogWrites {
+        let mut writing = LogWrites::default();
         for change in changes {
             let what = match &change.what {
                 What::Append(batch) => {
                     writing.payloads.push(batch.records.clone());
-                    LogWhat::Append(Head::of(&Entry::of(batch, ())))
+                    LogOperation::Append(Head::of(&Entry::of(batch, ())))
                 }
                 other @ (What::Truncate(_)
                 | What::Trim(_)
                 | What::Restart(_)
                 | What::Committed(_)
-                | What::Remove) => LogWhat::Change(other.clone()),
+                | What::Remove) => LogOperation::Change(other.clone()),
             };
             writing.records.push(LogRecord { partition: change.partition, what });
         }
@@ -130,14 +130,14 @@ impl Writing {
     ///
     /// It must come before the changes of the write batch, because these may delete it.
     pub(super) fn moved(&mut self, partition: PartitionId, batch: Batch) {
-        let what = LogWhat::Moved(Head::of(&Entry::of(&batch, ())));
+        let what = LogOperation::Moved(Head::of(&Entry::of(&batch, ())));
         self.records.push(LogRecord { partition, what });
         self.payloads.push(batch.records);
     }
 
     /// Ends the changes with the room for a seal, if they have payloads. Returns whether they have.
     pub(super) fn reserve_seal(&mut self) -> bool {
-        let what = LogWhat::Change(What::Committed(Offset::new(u64::MAX)));
+        let what = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
         let has_payloads = !self.payloads.is_empty();
         self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL, what }));
         has_payloads
@@ -148,7 +148,7 @@ impl Writing {
         self.payloads.iter().for_each(|payload| buffer.extend_from_slice(payload));
     }
 
-    pub(super) fn append(&mut self, other: Writing) {
+    pub(super) fn append(&mut self, other: LogWrites) {
         self.records.extend(other.records);
         self.payloads.extend(other.payloads);
     }
@@ -177,15 +177,15 @@ fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
 /// Returns the length of the payloads that belong to these changes, in bytes.
 pub(super) fn payload_bytes(records: &[LogRecord]) -> u64 {
     let length = |record: &LogRecord| match record.what {
-        LogWhat::Append(head) | LogWhat::Moved(head) => u64::from(head.length),
-        LogWhat::Change(_) => 0,
+        LogOperation::Append(head) | LogOperation::Moved(head) => u64::from(head.length),
+        LogOperation::Change(_) => 0,
     };
     records.iter().map(length).sum()
 }
 
 /// A change of a partition's log, with the location of its payload.
 #[derive(Debug)]
-pub(super) enum Found<'a> {
+pub(super) enum LocatedChange<'a> {
     /// Appends a batch.
     Appended(PartitionId, Entry<PayloadLocation>),
     /// Moves a batch to this location from an earlier one.
@@ -194,18 +194,24 @@ pub(super) enum Found<'a> {
     Changed(PartitionId, &'a What),
 }
 
-impl Found<'_> {
+impl LocatedChange<'_> {
     /// Returns the batch that is appended or moved.
     pub(super) fn batch(&self) -> Option<(PartitionId, &Entry<PayloadLocation>)> {
         match self {
-            Found::Appended(partition, entry) | Found::Moved(partition, entry) => Some((*partition, entry)),
-            Found::Changed(..) => None,
+            LocatedChange::Appended(partition, entry) | LocatedChange::Moved(partition, entry) => {
+                Some((*partition, entry))
+            }
+            LocatedChange::Changed(..) => None,
         }
     }
 }
 
 /// Returns these changes with the locations of their payloads, which begin at `at` in `segment`.
-pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl Iterator<Item = Found<'_>> {
+pub(super) fn found(
+    records: &[LogRecord],
+    segment: u64,
+    mut at: u64,
+) -> impl Iterator<Item = LocatedChange<'_>> {
     let mut place = move |length: u32| {
         let place = PayloadLocation { segment, at, length };
         at += u64::from(length);
@@ -213,22 +219,22 @@ pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl It
     };
     let changes = records.iter().filter(|record| record.partition != SEAL);
     changes.map(move |LogRecord { partition, what }| match what {
-        LogWhat::Append(head) => Found::Appended(*partition, head.entry(place(head.length))),
-        LogWhat::Moved(head) => Found::Moved(*partition, head.entry(place(head.length))),
-        LogWhat::Change(what) => Found::Changed(*partition, what),
+        LogOperation::Append(head) => LocatedChange::Appended(*partition, head.entry(place(head.length))),
+        LogOperation::Moved(head) => LocatedChange::Moved(*partition, head.entry(place(head.length))),
+        LogOperation::Change(what) => LocatedChange::Changed(*partition, what),
     })
 }
 
 /// Applies a change to the logs.
-pub(super) fn replay(logs: &mut Logs<()>, found: &Found<'_>) {
+pub(super) fn replay(logs: &mut Logs<()>, found: &LocatedChange<'_>) {
     match found {
-        Found::Appended(partition, entry) => logs.append(*partition, entry.with(())),
-        Found::Moved(partition, entry) => {
+        LocatedChange::Appended(partition, entry) => logs.append(*partition, entry.with(())),
+        LocatedChange::Moved(partition, entry) => {
             if let Some(log) = logs.get_mut(*partition) {
                 log.place_over_placeholder(entry.with(()));
             }
         }
-        Found::Changed(partition, what) => logs.change(*partition, what),
+        LocatedChange::Changed(partition, what) => logs.change(*partition, what),
     }
 }
 
@@ -244,10 +250,10 @@ pub(super) fn begin(states: &[LogState]) -> Logs<()> {
 /// Returns whether one of these changes may delete batches.
 pub(super) fn delete(records: &[LogRecord]) -> bool {
     let deletes = |record: &LogRecord| match &record.what {
-        LogWhat::Append(_) | LogWhat::Moved(_) | LogWhat::Change(What::Append(_) | What::Committed(_)) => {
-            false
-        }
-        LogWhat::Change(What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove) => true,
+        LogOperation::Append(_)
+        | LogOperation::Moved(_)
+        | LogOperation::Change(What::Append(_) | What::Committed(_)) => false,
+        LogOperation::Change(What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove) => true,
     };
     records.iter().any(deletes)
 }

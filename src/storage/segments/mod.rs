@@ -71,16 +71,16 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use self::checkpoint::Checkpoints;
-use self::current::{Current, Full, Mover};
+use self::current::{Current, Full, SegmentCompaction};
 use self::format::{Change, Mark, Record, State};
 use self::heads_cache::HeadsCache;
 use self::index::Index;
-use self::logs::{LogRecord, Writing};
+use self::logs::{LogRecord, LogWrites};
 use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
 use self::recovery::{Scope, lost};
 use self::scrub_state::Scrub;
-use self::snapshots::{Named, NamedSnapshots, SnapshotFiles};
-use self::spares::{Spares, Supply};
+use self::snapshots::{NamedSnapshots, SharedSnapshots, SnapshotFiles};
+use self::spares::{Preallocator, Spares};
 use super::folder::{Bytes as _, Folder};
 use super::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
@@ -123,7 +123,7 @@ pub struct SegmentStorage<F: Folder> {
     /// Segments before the current one, oldest first.
     full: VecDeque<Full>,
     spares: Spares,
-    supply: Supply<F>,
+    supply: Preallocator<F>,
     checkpoints: Checkpoints<F>,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
     compacted_in: u64,
@@ -135,12 +135,12 @@ pub struct SegmentStorage<F: Folder> {
     state: State,
     recovered: Option<Durable>,
     snapshots: SnapshotFiles<F>,
-    named: Named,
+    named: SharedSnapshots,
     /// Segments that contain each partition's log, and the positions of batches in the segments that were read
     /// last.
     index: Index,
     heads_cache: HeadsCache,
-    mover: Mover,
+    mover: SegmentCompaction,
     scrub: Scrub,
     /// Open file of the full segment that was read last, with its number.
     reader: Option<(u64, F::File)>,
@@ -236,7 +236,7 @@ impl<F: Folder> SegmentStorage<F> {
         let State { boot, standing, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
         let mut storage = SegmentStorage {
-            supply: Supply::new(folder.share()),
+            supply: Preallocator::new(folder.share()),
             checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
             folder,
             owner,
@@ -254,7 +254,7 @@ impl<F: Folder> SegmentStorage<F> {
             named,
             index: replay.index,
             heads_cache: HeadsCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
-            mover: Mover::default(),
+            mover: SegmentCompaction::default(),
             scrub,
             reader: None,
             buffer: Vec::new(),
@@ -286,11 +286,11 @@ impl<F: Folder> SegmentStorage<F> {
     }
 
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
-        self.append_with(batch, Writing::of(&batch.logs))
+        self.append_with(batch, LogWrites::of(&batch.logs))
     }
 
     /// Writes a batch, with these changes of partition logs.
-    fn append_with(&mut self, batch: &WriteBatch, mut writing: Writing) -> io::Result<()> {
+    fn append_with(&mut self, batch: &WriteBatch, mut writing: LogWrites) -> io::Result<()> {
         let mark = |snapshot: &crate::raft::Snapshot| Mark {
             at: snapshot.at,
             membership: snapshot.membership.clone(),

@@ -8,8 +8,8 @@ use std::io;
 use bytes::Bytes;
 
 use super::SegmentStorage;
-use super::current::Mover;
-use super::logs::Writing;
+use super::current::SegmentCompaction;
+use super::logs::LogWrites;
 use crate::base::id::Offset;
 use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
@@ -25,15 +25,15 @@ impl<F: Folder> SegmentStorage<F> {
         // What an earlier scan could not read may be readable now.
         self.heads_cache.remove(segment);
         let left = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
-        self.mover = Mover { segment, left, is_damaged: false };
+        self.mover = SegmentCompaction { segment, left, is_damaged: false };
     }
 
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
-    pub(super) fn move_some(&mut self, writing: &mut Writing) -> io::Result<bool> {
+    pub(super) fn move_some(&mut self, writing: &mut LogWrites) -> io::Result<bool> {
         if self.mover.is_idle() {
             return Ok(false);
         }
-        let (mut moved, mut bytes) = (Writing::default(), MOVED_AT_A_TIME);
+        let (mut moved, mut bytes) = (LogWrites::default(), MOVED_AT_A_TIME);
         while bytes > 0
             && let Some((partition, mut from)) = self.mover.left.pop_front()
         {

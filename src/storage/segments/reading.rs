@@ -9,7 +9,7 @@ use super::SegmentStorage;
 use super::content::read_readable;
 use super::current::Full;
 use super::heads::Heads;
-use super::index::Stretch;
+use super::index::LogExtent;
 use super::logs::PayloadLocation;
 use super::spares::segment_name;
 use crate::base::id::Offset;
@@ -81,7 +81,7 @@ impl<F: Folder> SegmentStorage<F> {
     fn select(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let (mut found, mut from, mut left) = (Vec::new(), read.from, read.bytes);
         loop {
-            let is_at_hand = |stretch: &Stretch| found.is_empty() || self.heads_cache.has(stretch.segment);
+            let is_at_hand = |stretch: &LogExtent| found.is_empty() || self.heads_cache.has(stretch.segment);
             let Some(stretch) = self.index.stretches(read.partition, from).next().filter(is_at_hand) else {
                 return Ok(found);
             };

@@ -42,7 +42,7 @@ pub(super) enum Scope<'a> {
 }
 
 /// Content of a directory with a segment log.
-pub(super) struct Found<F: Folder> {
+pub(super) struct RecoveredLog<F: Folder> {
     pub(super) spares: Spares,
     pub(super) current: Current<F>,
     pub(super) replay: Replay,
@@ -57,7 +57,7 @@ pub(super) fn read<F: Folder>(
     first: Segment,
     segment_bytes: u64,
     scope: &Scope<'_>,
-) -> Result<Found<F>, StorageError> {
+) -> Result<RecoveredLog<F>, StorageError> {
     let place = folder.place();
     let failed = |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
     let mut names = folder.list().map_err(failed)?;
@@ -115,7 +115,7 @@ pub(super) fn read<F: Folder>(
             began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
         }
     };
-    Ok(Found { spares, current, replay, corrected_bits, damage })
+    Ok(RecoveredLog { spares, current, replay, corrected_bits, damage })
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint. Returns whether a batch is still expected in one.

@@ -19,7 +19,7 @@ use super::current::Full;
 use super::format::{Change, Record, State};
 use super::gap::Gap;
 use super::index::Index;
-use super::logs::{self, Found, LogState};
+use super::logs::{self, LocatedChange, LogState};
 use super::record::{HEADER_BYTES, Header, record_bytes};
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
@@ -135,7 +135,7 @@ impl Replay {
     /// Passes a gap. The next segment supplies the state.
     pub(super) fn pass(&mut self, number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
-            self.change_log(&Found::Changed(partition, &gap.change(partition)));
+            self.change_log(&LocatedChange::Changed(partition, &gap.change(partition)));
         }
         self.serial = 0;
         self.full.push_back(Full::gap(number, gap.highest));
@@ -167,13 +167,17 @@ impl Replay {
     fn apply_damaged(&mut self, decoded: &Decoded, skipped: &mut Skipped) -> Result<(), Fault> {
         for found in decoded.changes() {
             match &found {
-                Found::Changed(_, What::Committed(_)) => {}
-                Found::Appended(partition, entry) if !self.index.is_continued_by(*partition, entry) => {
+                LocatedChange::Changed(_, What::Committed(_)) => {}
+                LocatedChange::Appended(partition, entry)
+                    if !self.index.is_continued_by(*partition, entry) =>
+                {
                     return Err(Fault::Body(
                         "a damaged record does not continue the log of a partition".to_owned(),
                     ));
                 }
-                Found::Appended(..) | Found::Moved(..) | Found::Changed(..) => self.change_log(&found),
+                LocatedChange::Appended(..) | LocatedChange::Moved(..) | LocatedChange::Changed(..) => {
+                    self.change_log(&found)
+                }
             }
         }
         if let Record::Batch(change) = &decoded.record {
@@ -244,16 +248,16 @@ impl Replay {
         self.summaries.change(partition, &What::Trim(start));
     }
 
-    fn change_log(&mut self, found: &Found<'_>) {
+    fn change_log(&mut self, found: &LocatedChange<'_>) {
         self.index.note(found);
         if let Some(listed) = &mut self.listed {
             return logs::replay(listed, found);
         }
         match found {
-            Found::Appended(partition, entry) | Found::Moved(partition, entry) => {
+            LocatedChange::Appended(partition, entry) | LocatedChange::Moved(partition, entry) => {
                 self.summaries.add(*partition, entry)
             }
-            Found::Changed(partition, what) => self.summaries.change(*partition, what),
+            LocatedChange::Changed(partition, what) => self.summaries.change(*partition, what),
         }
     }
 

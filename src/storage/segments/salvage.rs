@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::content::{Content, Decoded, Fault, read_readable};
 use super::format::{Record, State};
 use super::gap::Gap;
-use super::logs::{Found, PayloadLocation};
+use super::logs::{LocatedChange, PayloadLocation};
 use super::record::owner_hash;
 use super::replay::change_entries;
-use super::snapshots::{Named, SnapshotFiles};
+use super::snapshots::{SharedSnapshots, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_usize;
@@ -132,9 +132,9 @@ impl<F: Folder> Salvage<F> {
         self.entries.drain(..compacted);
     }
 
-    fn change_log(&mut self, found: Found<'_>, is_lost: bool) {
+    fn change_log(&mut self, found: LocatedChange<'_>, is_lost: bool) {
         match found {
-            Found::Appended(partition, entry) => {
+            LocatedChange::Appended(partition, entry) => {
                 // The record that has truncated the log may be lost.
                 self.logs.change(partition, &What::Truncate(entry.first));
                 if is_lost {
@@ -145,12 +145,12 @@ impl<F: Folder> Salvage<F> {
                     self.logs.append(partition, entry);
                 }
             }
-            Found::Moved(partition, entry) => {
+            LocatedChange::Moved(partition, entry) => {
                 if let Some(log) = self.logs.get_mut(partition).filter(|_| !is_lost) {
                     log.place(entry);
                 }
             }
-            Found::Changed(partition, what) => self.logs.change(partition, what),
+            LocatedChange::Changed(partition, what) => self.logs.change(partition, what),
         }
     }
 
@@ -194,7 +194,7 @@ impl<F: Folder> Salvage<F> {
 
 impl<F: Folder> Storage for Salvage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        let files = SnapshotFiles::new(self.folder.share(), Named::default(), Spares::default());
+        let files = SnapshotFiles::new(self.folder.share(), SharedSnapshots::default(), Spares::default());
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
         let snapshot =
             snapshot.map(|mark| files.load(&self.prefix, mark.at, &mark.membership)).transpose()?;

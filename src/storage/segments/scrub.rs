@@ -16,7 +16,7 @@ use super::SegmentStorage;
 use super::current::Full;
 use super::heads::Heads;
 use super::heads_cache::scan;
-use super::logs::Writing;
+use super::logs::LogWrites;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
@@ -106,7 +106,7 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Appends those of these batches that cannot be read. The error is that of the write.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
-        let (mut writing, mut repaired) = (Writing::default(), 0);
+        let (mut writing, mut repaired) = (LogWrites::default(), 0);
         for batch in batches {
             let stretch = self.index.stretches(partition, batch.first).next();
             let Some(stretch) = stretch.filter(|stretch| stretch.first < batch.end()) else { continue };

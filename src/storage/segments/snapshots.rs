@@ -33,12 +33,12 @@ const FULL: &str = "the disk is full: restart the node, and delete keys or topic
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles<F> {
     folder: F,
-    named: Named,
+    named: SharedSnapshots,
     spares: Spares,
 }
 
 impl<F: Folder> SnapshotFiles<F> {
-    pub(super) fn new(folder: F, named: Named, spares: Spares) -> SnapshotFiles<F> {
+    pub(super) fn new(folder: F, named: SharedSnapshots, spares: Spares) -> SnapshotFiles<F> {
         SnapshotFiles { folder, named, spares }
     }
 
@@ -158,7 +158,7 @@ fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
 }
 
 /// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
-pub(super) type Named = Arc<Mutex<NamedSnapshots>>;
+pub(super) type SharedSnapshots = Arc<Mutex<NamedSnapshots>>;
 
 #[derive(Debug, Default)]
 pub(super) struct NamedSnapshots {

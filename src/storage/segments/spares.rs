@@ -156,7 +156,7 @@ impl Spares {
 /// Creates spare files in advance, while batches are written to the current segment.
 ///
 /// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
-pub(super) struct Supply<F: Folder> {
+pub(super) struct Preallocator<F: Folder> {
     folder: F,
     /// Closes when the running job has ended and has released the directory.
     job: Option<mpsc::Receiver<()>>,
@@ -164,9 +164,9 @@ pub(super) struct Supply<F: Folder> {
     segment: u64,
 }
 
-impl<F: Folder> Supply<F> {
-    pub(super) fn new(folder: F) -> Supply<F> {
-        Supply { folder, job: None, segment: 0 }
+impl<F: Folder> Preallocator<F> {
+    pub(super) fn new(folder: F) -> Preallocator<F> {
+        Preallocator { folder, job: None, segment: 0 }
     }
 
     /// Returns whether no job was started for this segment yet.
@@ -207,7 +207,7 @@ impl<F: Folder> Supply<F> {
 }
 
 /// Releases the directory, so that it can be opened again at once.
-impl<F: Folder> Drop for Supply<F> {
+impl<F: Folder> Drop for Preallocator<F> {
     fn drop(&mut self) {
         self.wait();
     }

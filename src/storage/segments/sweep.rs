@@ -13,7 +13,7 @@ use super::SegmentStorage;
 use super::content::{Content, Fault};
 use super::current::Full;
 use super::heads::Heads;
-use super::index::Stretch;
+use super::index::LogExtent;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
@@ -81,7 +81,7 @@ impl<F: Folder> SegmentStorage<F> {
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::driver::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
         let next = |partition, from| self.index.stretches(partition, from).next();
-        let mut waiting = BTreeMap::<u64, Vec<(PartitionId, Stretch)>>::new();
+        let mut waiting = BTreeMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
         for (partition, first) in
             self.index.partitions().filter_map(|id| Some((id, next(id, Offset::default())?)))
         {
@@ -129,7 +129,7 @@ impl<F: Folder> SegmentStorage<F> {
 
 impl Loaded {
     /// Passes the batches of a stretch to `visit`. Returns whether it wants more.
-    fn read(&self, partition: PartitionId, stretch: &Stretch, visit: Visit<'_>) -> bool {
+    fn read(&self, partition: PartitionId, stretch: &LogExtent, visit: Visit<'_>) -> bool {
         let mut from = stretch.first;
         while from < stretch.end {
             let entries = self.heads.find(partition, stretch, from);

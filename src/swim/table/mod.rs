@@ -7,7 +7,7 @@
 //! member.
 //!
 //! ```text
-//!   entries   [ own | … two in a cache line … ]     a `Place` is a position in this array
+//!   entries   [ own | … two in a cache line … ]     a `MemberIndex` is a position in this array
 //!   details   [ own | … ]                           empty until a member needs one
 //!   index     hash of the id ──► place              linear probing; the cells of a bucket are adjacent
 //!   live      [ not yet probed │ probed ]           places; also used for random choices
@@ -50,16 +50,16 @@ const CELLS_MIN: usize = 16;
 
 /// Position of a member's entry in the table.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub(super) struct Place(NonZeroU32);
+pub(super) struct MemberIndex(NonZeroU32);
 
-impl Place {
+impl MemberIndex {
     /// Position of this member's own entry. It is in neither `live` nor `dead`, because no member probes
     /// itself.
-    pub(super) const OWN: Place = Place(NonZeroU32::MIN);
+    pub(super) const OWN: MemberIndex = MemberIndex(NonZeroU32::MIN);
 
-    fn new(index: usize) -> Place {
+    fn new(index: usize) -> MemberIndex {
         let number = u32::try_from(index + 1).expect("there are fewer than 2^32 members");
-        Place(NonZeroU32::new(number).expect("one more than an index"))
+        MemberIndex(NonZeroU32::new(number).expect("one more than an index"))
     }
 
     /// Returns the index of the entry, counted from 0.
@@ -68,8 +68,8 @@ impl Place {
     }
 
     #[cfg(test)]
-    pub(super) fn plus(self, places: u32) -> Place {
-        Place(self.0.saturating_add(places))
+    pub(super) fn plus(self, places: u32) -> MemberIndex {
+        MemberIndex(self.0.saturating_add(places))
     }
 }
 
@@ -157,12 +157,12 @@ pub(super) struct Table {
     entries: Vec<Entry>,
     /// Details by place. Members beyond the end have [`Details::PLAIN`].
     details: Vec<Details>,
-    free: Vec<Place>,
-    index: Vec<Option<Place>>,
-    live: Vec<Place>,
+    free: Vec<MemberIndex>,
+    index: Vec<Option<MemberIndex>>,
+    live: Vec<MemberIndex>,
     /// Number of members at the front of `live` that are not yet probed in this round.
     unprobed: usize,
-    dead: Vec<Place>,
+    dead: Vec<MemberIndex>,
     /// Position of each member in `live` or `dead`, by place.
     positions: Vec<u32>,
     /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
@@ -192,9 +192,9 @@ impl Table {
             work: Cell::new(0),
         };
         table.entries.push(Entry::of(own, State::Alive, 0));
-        table.set_details(Place::OWN, Details::of(own));
-        table.enter(Place::OWN);
-        table.toggle(Place::OWN);
+        table.set_details(MemberIndex::OWN, Details::of(own));
+        table.enter(MemberIndex::OWN);
+        table.toggle(MemberIndex::OWN);
         table
     }
 
@@ -213,19 +213,19 @@ impl Table {
         self.entries.len()
     }
 
-    pub(super) fn live(&self) -> &[Place] {
+    pub(super) fn live(&self) -> &[MemberIndex] {
         &self.live
     }
 
-    pub(super) fn dead(&self) -> &[Place] {
+    pub(super) fn dead(&self) -> &[MemberIndex] {
         &self.dead
     }
 
     /// Returns the place with this index, if it holds a live member other than this one.
-    pub(super) fn live_at(&self, index: usize) -> Option<Place> {
-        let place = Place::new(index);
+    pub(super) fn live_at(&self, index: usize) -> Option<MemberIndex> {
+        let place = MemberIndex::new(index);
         let entry = self.entry(place);
-        (place != Place::OWN && entry.id.is_some() && entry.state.is_live()).then_some(place)
+        (place != MemberIndex::OWN && entry.id.is_some() && entry.state.is_live()).then_some(place)
     }
 
     /// Returns the number of live members in a failure domain, without this one.
@@ -254,7 +254,7 @@ impl Table {
         let mut buckets = vec![0; BUCKETS];
         for (index, entry) in self.entries.iter().enumerate() {
             if let Some(id) = entry.id.filter(|_| entry.state.is_live()) {
-                buckets[bucket_of(id)] ^= self.fingerprint(Place::new(index));
+                buckets[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(index));
             }
         }
         buckets
@@ -270,18 +270,18 @@ impl Table {
         self.entries.capacity() * size_of::<Entry>()
             + self.details.capacity() * size_of::<Details>()
             + (self.index.capacity() + self.live.capacity() + self.dead.capacity() + self.free.capacity())
-                * size_of::<Place>()
+                * size_of::<MemberIndex>()
             + self.positions.capacity() * size_of::<u32>()
             + self.buckets.capacity() * size_of::<u64>()
     }
 
-    pub(super) fn entry(&self, place: Place) -> &Entry {
+    pub(super) fn entry(&self, place: MemberIndex) -> &Entry {
         self.count();
         &self.entries[place.at()]
     }
 
     /// Returns the last record that a member published.
-    pub(super) fn record(&self, place: Place) -> Record {
+    pub(super) fn record(&self, place: MemberIndex) -> Record {
         let (entry, details) = (self.entry(place), self.details(place));
         Record {
             id: entry.id(),
@@ -295,24 +295,24 @@ impl Table {
     }
 
     /// Returns the address of a member.
-    pub(super) fn address(&self, place: Place) -> SocketAddr {
+    pub(super) fn address(&self, place: MemberIndex) -> SocketAddr {
         self.compact_address(place).socket()
     }
 
     /// Returns the failure domain of a member.
-    pub(super) fn zone(&self, place: Place) -> u16 {
+    pub(super) fn zone(&self, place: MemberIndex) -> u16 {
         self.details(place).zone
     }
 
     /// Checks that `record` has the same boot number but another address, so that two processes share this ID.
-    pub(super) fn is_doubled_by(&self, place: Place, record: &Record) -> bool {
+    pub(super) fn is_doubled_by(&self, place: MemberIndex, record: &Record) -> bool {
         self.entry(place).boot == record.boot && self.compact_address(place) != Compact::of(record.address)
     }
 
     /// Returns a hash of the record that belongs to the current epoch; 0 if that record has not arrived.
     ///
     /// Members of different versions compare these hashes, so the computation never changes.
-    pub(super) fn word(&self, place: Place) -> u32 {
+    pub(super) fn word(&self, place: MemberIndex) -> u32 {
         let (entry, details) = (&self.entries[place.at()], self.details(place));
         if entry.is_record_outdated {
             return 0;
@@ -329,7 +329,7 @@ impl Table {
         u32::try_from(mixed >> 32).expect("the upper half fits").max(1)
     }
 
-    pub(super) fn find(&self, id: NodeId) -> Option<Place> {
+    pub(super) fn find(&self, id: NodeId) -> Option<MemberIndex> {
         let mut cell = self.home(id);
         while let Some(place) = self.index[cell] {
             if self.entry(place).id == Some(id) {
@@ -341,10 +341,16 @@ impl Table {
     }
 
     /// Adds a member that is not in the table.
-    pub(super) fn insert(&mut self, record: &Record, state: State, second: u32, draws: &mut Stream) -> Place {
+    pub(super) fn insert(
+        &mut self,
+        record: &Record,
+        state: State,
+        second: u32,
+        draws: &mut Stream,
+    ) -> MemberIndex {
         debug_assert!(self.find(record.id).is_none(), "node {} is in the table twice", record.id);
         let entry = Entry::of(record, state, second);
-        let place = self.free.pop().unwrap_or_else(|| Place::new(self.entries.len()));
+        let place = self.free.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
         if place.at() == self.entries.len() {
             if self.entries.len() == LARGE {
                 self.buckets = self.compute_buckets();
@@ -365,7 +371,14 @@ impl Table {
     }
 
     /// Changes the state and the epoch of a member.
-    pub(super) fn set(&mut self, place: Place, state: State, epoch: Epoch, second: u32, draws: &mut Stream) {
+    pub(super) fn set(
+        &mut self,
+        place: MemberIndex,
+        state: State,
+        epoch: Epoch,
+        second: u32,
+        draws: &mut Stream,
+    ) {
         let before = self.entry(place).state;
         if before.is_live() {
             self.toggle(place);
@@ -375,7 +388,7 @@ impl Table {
             self.leave_array(place);
         }
         let entry = &mut self.entries[place.at()];
-        entry.is_record_outdated |= epoch > entry.epoch && place != Place::OWN;
+        entry.is_record_outdated |= epoch > entry.epoch && place != MemberIndex::OWN;
         (entry.state, entry.epoch) = (state, epoch);
         if before != state {
             entry.since = second;
@@ -390,7 +403,7 @@ impl Table {
     /// Replaces the record of a member, and sets its state.
     pub(super) fn renew(
         &mut self,
-        place: Place,
+        place: MemberIndex,
         record: &Record,
         state: State,
         second: u32,
@@ -412,7 +425,7 @@ impl Table {
             self.join_array(place, draws);
         } else if state.is_live() {
             self.toggle(place);
-            if place != Place::OWN && zone_before != record.zone {
+            if place != MemberIndex::OWN && zone_before != record.zone {
                 self.leave_zone(zone_before);
                 self.join_zone(record.zone);
             }
@@ -420,7 +433,7 @@ impl Table {
     }
 
     /// Removes a member that is not live. No update about it may be queued.
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: MemberIndex) {
         assert!(!self.entry(place).state.is_live(), "only the dead are forgotten");
         self.leave_array(place);
         self.leave_index(place);
@@ -430,7 +443,7 @@ impl Table {
 
     /// Returns the next member to probe. Each comes up once per round, in an order that is drawn step by step
     /// (SWIM §4.3).
-    pub(super) fn next_to_probe(&mut self, draws: &mut Stream) -> Option<Place> {
+    pub(super) fn next_to_probe(&mut self, draws: &mut Stream) -> Option<MemberIndex> {
         if self.live.is_empty() {
             return None;
         }
@@ -444,17 +457,17 @@ impl Table {
     }
 
     /// Returns a random live member.
-    pub(super) fn random_live(&self, draws: &mut Stream) -> Option<Place> {
+    pub(super) fn random_live(&self, draws: &mut Stream) -> Option<MemberIndex> {
         (!self.live.is_empty()).then(|| self.live[draw(draws, self.live.len())])
     }
 
     /// Returns a random member that is dead or has left.
-    pub(super) fn random_dead(&self, draws: &mut Stream) -> Option<Place> {
+    pub(super) fn random_dead(&self, draws: &mut Stream) -> Option<MemberIndex> {
         (!self.dead.is_empty()).then(|| self.dead[draw(draws, self.dead.len())])
     }
 
     /// Returns all members in one bucket, including dead ones and this one.
-    pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = Place> {
+    pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
         // In a small index, several buckets share a cell.
         let cells = self.index.len();
         let (start, end) = (bucket * cells / BUCKETS, ((bucket + 1) * cells).div_ceil(BUCKETS));
@@ -473,7 +486,7 @@ impl Table {
     pub(super) fn assert_invariants(&self) {
         assert_eq!(self.live.len() + self.dead.len() + 1, self.len(), "each is live or dead, but for us");
         assert!(self.unprobed <= self.live.len());
-        let mut hash = self.fingerprint(Place::OWN);
+        let mut hash = self.fingerprint(MemberIndex::OWN);
         for (array, is_live) in [(&self.live, true), (&self.dead, false)] {
             for (position, place) in array.iter().enumerate() {
                 let entry = &self.entries[place.at()];
@@ -495,11 +508,11 @@ impl Table {
         self.work.set(self.work.get() + 1);
     }
 
-    fn position(&self, place: Place) -> usize {
+    fn position(&self, place: MemberIndex) -> usize {
         to_usize(self.positions[place.at()])
     }
 
-    fn note_position(&mut self, place: Place, position: usize) {
+    fn note_position(&mut self, place: MemberIndex, position: usize) {
         self.count();
         self.positions[place.at()] = u32::try_from(position).expect("there are fewer than 2^32 members");
     }
@@ -511,11 +524,11 @@ impl Table {
         }
     }
 
-    fn details(&self, place: Place) -> &Details {
+    fn details(&self, place: MemberIndex) -> &Details {
         self.details.get(place.at()).unwrap_or(&Details::PLAIN)
     }
 
-    fn set_details(&mut self, place: Place, details: Details) {
+    fn set_details(&mut self, place: MemberIndex, details: Details) {
         if self.details.len() <= place.at() {
             if details == Details::PLAIN {
                 return;
@@ -526,7 +539,7 @@ impl Table {
         self.details[place.at()] = details;
     }
 
-    fn compact_address(&self, place: Place) -> Compact {
+    fn compact_address(&self, place: MemberIndex) -> Compact {
         let entry = &self.entries[place.at()];
         let mut ip = [0; 16];
         ip[..12].copy_from_slice(&self.details(place).network);
@@ -535,7 +548,7 @@ impl Table {
     }
 
     /// Adds a member to `live`, at a random position in the probe order, or to `dead`.
-    fn join_array(&mut self, place: Place, draws: &mut Stream) {
+    fn join_array(&mut self, place: MemberIndex, draws: &mut Stream) {
         if !self.entry(place).state.is_live() {
             self.note_position(place, self.dead.len());
             push(&mut self.dead, place);
@@ -552,7 +565,7 @@ impl Table {
         self.join_zone(self.zone(place));
     }
 
-    fn leave_array(&mut self, place: Place) {
+    fn leave_array(&mut self, place: MemberIndex) {
         let mut position = self.position(place);
         if !self.entry(place).state.is_live() {
             self.dead.swap_remove(position);
@@ -586,14 +599,14 @@ impl Table {
         }
     }
 
-    fn fingerprint(&self, place: Place) -> u64 {
+    fn fingerprint(&self, place: MemberIndex) -> u64 {
         let entry = &self.entries[place.at()];
         let version = entry.id().value() ^ entry.epoch.value().rotate_left(17);
         mix(mix(version) ^ u64::from(self.word(place)))
     }
 
     /// Adds a member to the membership hash, or removes it.
-    fn toggle(&mut self, place: Place) {
+    fn toggle(&mut self, place: MemberIndex) {
         let fingerprint = self.fingerprint(place);
         self.hash ^= fingerprint;
         if let Some(bucket) = self.buckets.get_mut(bucket_of(self.entries[place.at()].id())) {
@@ -607,7 +620,7 @@ impl Table {
         home(id, self.index.len())
     }
 
-    fn enter(&mut self, place: Place) {
+    fn enter(&mut self, place: MemberIndex) {
         let mut cell = self.home(self.entries[place.at()].id());
         while self.index[cell].is_some() {
             cell = (cell + 1) & (self.index.len() - 1);
@@ -616,7 +629,7 @@ impl Table {
     }
 
     /// Removes a member from the index, and closes the gap, so that a search can stop at the first empty cell.
-    fn leave_index(&mut self, place: Place) {
+    fn leave_index(&mut self, place: MemberIndex) {
         let mask = self.index.len() - 1;
         let mut gap = self.home(self.entries[place.at()].id());
         while self.index[gap] != Some(place) {
@@ -640,7 +653,7 @@ impl Table {
         self.index = vec![None; self.index.len() * 2];
         for index in 0..self.entries.len() {
             if self.entries[index].id.is_some() {
-                self.enter(Place::new(index));
+                self.enter(MemberIndex::new(index));
             }
         }
     }

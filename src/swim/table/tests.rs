@@ -72,7 +72,7 @@ fn each_member_is_probed_once_per_round_and_new_ones_within_two() {
         table.next_to_probe(&mut draws);
     }
     for _ in 0..5 {
-        let mut round: Vec<Place> = (0..19).filter_map(|_| table.next_to_probe(&mut draws)).collect();
+        let mut round: Vec<MemberIndex> = (0..19).filter_map(|_| table.next_to_probe(&mut draws)).collect();
         round.sort();
         round.dedup();
         assert_eq!(round.len(), 19);

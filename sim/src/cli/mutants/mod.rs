@@ -14,8 +14,8 @@ use rivven_sim::kit::faults::FaultKind;
 
 use self::list::{Mutant, Stage, find, load};
 pub use self::workshop::Arguments;
-use self::workshop::{Verdict, Workshop};
-use super::hunt::Catch;
+use self::workshop::{SourceCopy, Verdict};
+use super::hunt::HuntResult;
 use super::read;
 
 /// Tests all mutants. Returns whether all of them were found.
@@ -26,7 +26,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     for mutant in &mutants {
         find(&read(&root.join(&mutant.file))?, mutant)?;
     }
-    let workshop = Workshop::open(&root, arguments)?;
+    let workshop = SourceCopy::open(&root, arguments)?;
     workshop.join(&mut mutants)?;
     if !arguments.without_control || mutants.iter().any(|mutant| mutant.number.is_some()) {
         workshop.build_together(&mutants)?;
@@ -75,7 +75,7 @@ fn project() -> PathBuf {
     root.unwrap_or(Path::new(".")).to_owned()
 }
 
-fn print_row(mutant: &Mutant, catch: &Catch, shows_cost: bool) {
+fn print_row(mutant: &Mutant, catch: &HuntResult, shows_cost: bool) {
     let name = if mutant.canary { format!("{} (canary)", mutant.id) } else { mutant.id.clone() };
     let caught = catch.rule.as_deref().unwrap_or("SURVIVES");
     let faults = catch.faults.map_or_else(|| "-".to_owned(), |faults| faults.to_string());

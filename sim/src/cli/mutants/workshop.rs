@@ -13,7 +13,7 @@ use rivven_sim::scenario::kind::FIRST_SHORT;
 
 use super::joined::{Change, VARIABLE, join};
 use super::list::{Mutant, Stage, find};
-use crate::cli::hunt::Catch;
+use crate::cli::hunt::HuntResult;
 use crate::cli::{read, save};
 
 /// Parts of the source tree that are copied.
@@ -86,7 +86,7 @@ impl Stage {
 }
 
 /// A copy of the source tree.
-pub struct Workshop {
+pub struct SourceCopy {
     root: PathBuf,
     tree: PathBuf,
     target: PathBuf,
@@ -98,12 +98,12 @@ pub struct Workshop {
     runs: u64,
 }
 
-impl Workshop {
+impl SourceCopy {
     /// Copies the tree at `root`.
-    pub fn open(root: &Path, arguments: &Arguments) -> Result<Workshop, String> {
+    pub fn open(root: &Path, arguments: &Arguments) -> Result<SourceCopy, String> {
         let folder = root.join("target/mutants");
         let control = if arguments.without_control { 0 } else { CONTROL_SEEDS };
-        let workshop = Workshop {
+        let workshop = SourceCopy {
             root: root.to_owned(),
             tree: folder.join("tree"),
             target: folder.join("build"),
@@ -271,7 +271,7 @@ impl Workshop {
         seeds: u64,
         runs: u64,
         without: Option<FaultKind>,
-    ) -> Result<Catch, String> {
+    ) -> Result<HuntResult, String> {
         if mutant.world == Stage::Test {
             return self.test(mutant);
         }
@@ -317,7 +317,7 @@ impl Workshop {
     }
 
     /// Runs the test that must fail.
-    fn test(&self, mutant: &Mutant) -> Result<Catch, String> {
+    fn test(&self, mutant: &Mutant) -> Result<HuntResult, String> {
         let began = Instant::now();
         let (program, test) = (mutant.program(), mutant.test.rsplit('/').next().unwrap_or_default());
         let mut cargo = self.cargo("test");
@@ -336,12 +336,12 @@ impl Workshop {
             return Err(format!("mutant {}: there is no test {:?}", mutant.id, mutant.test));
         }
         let is_caught = !output.status.success();
-        Ok(Catch {
+        Ok(HuntResult {
             seeds: 1,
             seed: is_caught.then_some(1),
             rule: is_caught.then(|| "its test".to_owned()),
             seconds: began.elapsed().as_secs_f64(),
-            ..Catch::default()
+            ..HuntResult::default()
         })
     }
 }
@@ -470,7 +470,7 @@ pub struct Arguments {
 
 /// Result for one mutant.
 pub(super) struct Verdict {
-    pub(super) catch: Catch,
+    pub(super) catch: HuntResult,
     /// Whether it was still found without each kind of fault.
     pub(super) ablated: BTreeMap<FaultKind, bool>,
 }

@@ -33,7 +33,7 @@ pub struct CompleteCopies {
     /// Number of metadata commands that were applied.
     commands: u64,
     /// Partitions after the last command.
-    partitions: BTreeMap<PartitionId, Known>,
+    partitions: BTreeMap<PartitionId, PartitionHistory>,
     /// Active nodes after each of the last commands.
     active: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
@@ -44,7 +44,7 @@ pub struct CompleteCopies {
 
 /// A partition record and its history.
 #[derive(Clone)]
-struct Known {
+struct PartitionHistory {
     record: Partition,
     /// Number of the command that created this version of the record.
     since: u64,
@@ -177,7 +177,7 @@ impl CompleteCopies {
         match self.partitions.get_mut(&id).filter(|known| known.record == *record) {
             Some(known) => known.wanted = known.wanted.min(wanted),
             None => {
-                let known = Known { record: record.clone(), since: self.commands, wanted };
+                let known = PartitionHistory { record: record.clone(), since: self.commands, wanted };
                 self.partitions.insert(id, known);
             }
         }
@@ -201,7 +201,7 @@ impl CompleteCopies {
     }
 }
 
-impl Known {
+impl PartitionHistory {
     /// Checks that `replicas` keep enough complete copies while the nodes in `active` are active.
     fn keeps_enough(&self, active: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
         let Partition { in_sync, eligible, .. } = &self.record;

@@ -19,11 +19,11 @@ const BEATS_MAX: u64 = 25;
 /// Remembers the connections of each node.
 #[derive(Clone, Default)]
 pub struct Links {
-    nodes: BTreeMap<u64, Known>,
+    nodes: BTreeMap<u64, NodeLinks>,
 }
 
 #[derive(Clone, Default)]
-struct Known {
+struct NodeLinks {
     /// The node that last answered at each address, and whether the link is up.
     links: BTreeMap<PeerName, (NodeId, bool)>,
     /// Addresses that were not greeted yet, with the number of writes since their links came up.
@@ -40,7 +40,7 @@ struct Known {
     beats: u64,
 }
 
-impl Known {
+impl NodeLinks {
     fn has_lost(&self, node: NodeId) -> bool {
         let states = self.links.values().filter(|(other, _)| *other == node).map(|(_, is_up)| *is_up);
         states.max() == Some(false)

@@ -109,7 +109,7 @@ pub use self::monotone::Monotone;
 pub use self::mutual_exclusion::{MutualExclusion, Tenure};
 pub use self::one_cluster::OneCluster;
 pub use self::oracle::Oracle;
-pub use self::records::{Records, ReplicaState, Restored, Told};
+pub use self::records::{ClientResponse, Records, ReplicaState, Restored};
 pub use self::resources::Resources;
 pub use self::session_ids::SessionIds;
 pub use self::state_machine_safety::StateMachineSafety;
@@ -903,12 +903,12 @@ impl Checkers {
 
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
-    pub fn told(&mut self, node: u64, told: Told) {
-        self.records.told(node, told);
+    pub fn record_response(&mut self, node: u64, told: ClientResponse) {
+        self.records.record_response(node, told);
     }
 
     /// Checks what a producer or consumer received over the network.
-    pub fn heard(&mut self, told: Told) {
+    pub fn heard(&mut self, told: ClientResponse) {
         self.records.heard(told);
     }
 

@@ -40,21 +40,22 @@ pub struct MutualExclusion {
 }
 
 /// An entry of a queue.
-struct Place<'a> {
+struct QueueEntry<'a> {
     key: &'a Bytes,
     /// Index at which it was deleted.
     gone: Option<LogIndex>,
 }
 
 /// Returns the entries of all queues, by their tokens.
-fn places(changes: &[Change<Entry>]) -> BTreeMap<LogIndex, Place<'_>> {
+fn places(changes: &[Change<Entry>]) -> BTreeMap<LogIndex, QueueEntry<'_>> {
     let mut places = BTreeMap::new();
     for Change { at, key, before, after } in
         changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
     {
         let entry = after.as_ref().or(before.as_ref()).filter(|entry| entry.session.is_some());
-        places
-            .extend(entry.map(|entry| (entry.created, Place { key, gone: after.is_none().then_some(*at) })));
+        places.extend(
+            entry.map(|entry| (entry.created, QueueEntry { key, gone: after.is_none().then_some(*at) })),
+        );
     }
     places
 }
@@ -92,7 +93,7 @@ impl MutualExclusion {
     /// Checks all holders against the changes of the log, which was read up to `read`.
     pub fn judge(&self, changes: &[Change<Entry>], read: LogIndex, are_clocks_even: bool) -> Verdict {
         let places = places(changes);
-        if let Some((token, Place { key, .. })) =
+        if let Some((token, QueueEntry { key, .. })) =
             places.iter().find(|(token, place)| self.has_left(place.key, **token))
         {
             let what =

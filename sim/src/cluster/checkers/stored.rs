@@ -26,7 +26,7 @@ pub struct Stored {
 #[derive(Clone, Default)]
 struct Disk {
     /// Newest state, including the write in progress.
-    newest: Outline,
+    newest: DiskSummary,
     /// Hash of each state, with the hash of the state before it.
     all: BTreeMap<u128, u128>,
     /// Last state that the disk has reported as durable.
@@ -39,7 +39,7 @@ struct Disk {
 
 /// Summary of a disk's state, used to compare states.
 #[derive(Clone, Default)]
-struct Outline {
+struct DiskSummary {
     boot: BootId,
     standing: FormationState,
     hard_state: HardState,
@@ -71,7 +71,7 @@ impl Stored {
     /// Records that the disk of `node` was emptied on purpose. An older copy of it may still come back.
     pub fn emptied(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
-        disk.newest = Outline::default();
+        disk.newest = DiskSummary::default();
         disk.promised = disk.newest.hash();
     }
 
@@ -89,9 +89,9 @@ impl Stored {
     /// reported as durable.
     pub fn started(&mut self, node: u64, found: &Durable, is_whole: bool) -> Verdict {
         let disk = self.disks.entry(node).or_default();
-        disk.newest = Outline::of(found);
+        disk.newest = DiskSummary::of(found);
         let hash = disk.newest.hash();
-        let is_known = disk.all.contains_key(&hash) || hash == Outline::default().hash();
+        let is_known = disk.all.contains_key(&hash) || hash == DiskSummary::default().hash();
         let damages = core::mem::take(&mut disk.damages).max(1);
         let earlier = |state: &u128| disk.all.get(state).copied();
         let is_recent =
@@ -119,13 +119,13 @@ fn beginning(snapshot: &Snapshot) -> (u64, u64) {
     (at.index.value(), xxh3_64_with_seed(state, xxh3_64(&codec::encode(&(at, membership)))))
 }
 
-impl Outline {
-    fn of(durable: &Durable) -> Outline {
-        let mut outline = Outline {
+impl DiskSummary {
+    fn of(durable: &Durable) -> DiskSummary {
+        let mut outline = DiskSummary {
             boot: durable.boot,
             standing: durable.standing.clone(),
             hard_state: durable.hard_state,
-            ..Outline::default()
+            ..DiskSummary::default()
         };
         outline.begin(durable.snapshot.as_ref());
         outline.put(&durable.entries);

@@ -17,7 +17,7 @@ use rivven_cluster::raft::SoftState;
 use rivven_cluster::state_machine::Frozen;
 use rivven_cluster::time::Instant;
 
-use super::Stage;
+use super::ReplayTrace;
 use crate::cluster::world::caught;
 use crate::kit::trace::Trace;
 
@@ -82,7 +82,7 @@ pub enum BranchError {
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
 pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
     let (place, at, lost) = find(flight, turn.input)?;
-    let mut stage = Stage::new(flight, trace);
+    let mut stage = ReplayTrace::new(flight, trace);
     let (begins, (_, ends)) = (stage.begins, flight.times());
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     stage.settles(player.node());
@@ -138,7 +138,13 @@ fn find(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input), Bran
 }
 
 /// Updates the trace and the disk after a step with the same outputs as in the recording.
-fn follow(flight: &Flight, number: usize, stage: &mut Stage<'_>, disk: &mut Disk, said: Option<&Output>) {
+fn follow(
+    flight: &Flight,
+    number: usize,
+    stage: &mut ReplayTrace<'_>,
+    disk: &mut Disk,
+    said: Option<&Output>,
+) {
     if let Some(output) = said {
         stage.said(output);
         disk.asked(stage.now, output, || built_after(flight, number));
@@ -244,7 +250,7 @@ impl Disk {
 /// The world of the node after the first difference.
 struct World<'a> {
     node: Node<StandIn>,
-    stage: Stage<'a>,
+    stage: ReplayTrace<'a>,
     disk: Disk,
     /// Recorded inputs from outside the node, in order.
     rest: VecDeque<(Instant, Input)>,

@@ -63,7 +63,7 @@ impl Played {
 /// Replays a flight from its beginning to its end.
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
-    let mut stage = Stage::new(flight, trace);
+    let mut stage = ReplayTrace::new(flight, trace);
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
         Err(text) => {
@@ -131,17 +131,17 @@ fn at_the_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>
 }
 
 /// The trace and the picture of a replay.
-struct Stage<'a> {
+struct ReplayTrace<'a> {
     trace: &'a mut Trace,
     node: NodeId,
     begins: Instant,
     now: Instant,
 }
 
-impl<'a> Stage<'a> {
-    fn new(flight: &Flight, trace: &'a mut Trace) -> Stage<'a> {
+impl<'a> ReplayTrace<'a> {
+    fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTrace<'a> {
         let (begins, _) = flight.times();
-        Stage { trace, node: flight.node(), begins, now: begins }
+        ReplayTrace { trace, node: flight.node(), begins, now: begins }
     }
 
     /// Returns the time since the beginning of the flight, in nanoseconds.

@@ -68,10 +68,10 @@ enum NameChange {
 
 /// A change that a process makes to a folder.
 #[derive(Clone, Debug)]
-pub struct Change(What);
+pub struct Change(FileOperation);
 
 #[derive(Clone, Debug)]
-enum What {
+enum FileOperation {
     Name(NameChange),
     SyncNames,
     SyncOwnName,
@@ -117,7 +117,7 @@ impl SimFolder {
 
     /// Checks that one of these changes creates, renames or removes a file.
     pub fn is_renaming(&self) -> bool {
-        lock(&self.disk).recent().iter().any(|Change(what)| matches!(what, What::Name(_)))
+        lock(&self.disk).recent().iter().any(|Change(what)| matches!(what, FileOperation::Name(_)))
     }
 
     /// Ends the process at a random point of its recent changes. Returns what was lost.
@@ -246,20 +246,21 @@ impl SimFolder {
         }
     }
 
-    fn change(&self, mut what: What) -> io::Result<()> {
+    fn change(&self, mut what: FileOperation) -> io::Result<()> {
         let mut disk = self.reachable()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut space = lock(&self.space);
-        if let (What::Write(file, offset, bytes), Some(capacity)) = (&what, space.capacity) {
+        if let (FileOperation::Write(file, offset, bytes), Some(capacity)) = (&what, space.capacity) {
             let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
             if growth > 0 && disk.now().used() + growth > capacity {
                 space.has_refused = true;
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
-        if let (What::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by) {
+        if let (FileOperation::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by)
+        {
             let length = disk.now().length(*file);
             let by = to_usize(by) * SECTOR_BYTES;
             *offset = (*offset + by).checked_rem(length).unwrap_or_default();
@@ -270,7 +271,11 @@ impl SimFolder {
     }
 
     /// Carries out the sync `synced`. If a sync is to fail, carries out what `failed` returns instead, and fails.
-    fn sync_some(&self, synced: What, failed: impl FnOnce(DiskFaults) -> Option<What>) -> io::Result<()> {
+    fn sync_some(
+        &self,
+        synced: FileOperation,
+        failed: impl FnOnce(DiskFaults) -> Option<FileOperation>,
+    ) -> io::Result<()> {
         let mut disk = self.reachable()?;
         if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
             if let Some(what) = failed(disk.disk_faults) {
@@ -357,7 +362,7 @@ impl Contents for Files {
 
     fn apply(&mut self, Change(what): &Change) {
         match what {
-            What::Name(change) => {
+            FileOperation::Name(change) => {
                 if let NameChange::Add(_, file) = change {
                     self.last_file = *file;
                     self.files.insert(*file, CachedFile::default());
@@ -365,31 +370,35 @@ impl Contents for Files {
                 rename(&mut self.seen, change);
                 self.unsynced.push(change.clone());
             }
-            What::SyncNames => {
+            FileOperation::SyncNames => {
                 self.unsynced.drain(..).for_each(|change| rename(&mut self.disk, &change));
                 let seen = &self.seen;
                 self.files.retain(|file, _| seen.values().any(|named| named == file));
             }
-            What::SyncOwnName => self.is_named = true,
-            What::Write(file, offset, bytes) => {
+            FileOperation::SyncOwnName => self.is_named = true,
+            FileOperation::Write(file, offset, bytes) => {
                 self.last_write = (*file, *offset, bytes.len());
                 self.file(*file).write(*offset, bytes);
             }
-            What::SyncFile(file) => self.file(*file).sync(),
-            What::FailSync(file, drops_pages) => self.file(*file).fail_sync(*drops_pages),
+            FileOperation::SyncFile(file) => self.file(*file).sync(),
+            FileOperation::FailSync(file, drops_pages) => self.file(*file).fail_sync(*drops_pages),
         }
     }
 
     fn apply_some(&mut self, Change(what): &Change, random: &mut Stream) {
-        if let What::Write(file, offset, bytes) = what {
+        if let FileOperation::Write(file, offset, bytes) = what {
             self.file(*file).write_some(*offset, bytes, random);
         }
     }
 
     fn sectors(Change(what): &Change) -> u64 {
         match what {
-            What::Write(_, _, bytes) => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
-            What::Name(_) | What::SyncNames | What::SyncOwnName | What::SyncFile(_) | What::FailSync(..) => 0,
+            FileOperation::Write(_, _, bytes) => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
+            FileOperation::Name(_)
+            | FileOperation::SyncNames
+            | FileOperation::SyncOwnName
+            | FileOperation::SyncFile(_)
+            | FileOperation::FailSync(..) => 0,
         }
     }
 
@@ -432,25 +441,25 @@ impl Folder for SimFolder {
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let file = self.reachable()?.now().last_file + 1;
-        self.change(What::Name(NameChange::Add(name.to_owned(), file)))?;
+        self.change(FileOperation::Name(NameChange::Add(name.to_owned(), file)))?;
         Ok(SimFile { folder: self.clone(), file })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.change(What::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
+        self.change(FileOperation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change(What::Name(NameChange::Remove(name.to_owned())))
+        self.change(FileOperation::Name(NameChange::Remove(name.to_owned())))
     }
 
     fn sync(&self) -> io::Result<()> {
         // The unsynced names are still in the journal, so a later sync can succeed.
-        self.sync_some(What::SyncNames, |_| None)
+        self.sync_some(FileOperation::SyncNames, |_| None)
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.sync_some(What::SyncOwnName, |_| None)
+        self.sync_some(FileOperation::SyncOwnName, |_| None)
     }
 
     fn place(&self) -> String {
@@ -483,13 +492,13 @@ impl FileBytes for SimFile {
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = to_usize(offset);
-        self.folder.change(What::Write(self.file, offset, Bytes::copy_from_slice(bytes)))
+        self.folder.change(FileOperation::Write(self.file, offset, Bytes::copy_from_slice(bytes)))
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let file = self.file;
-        self.folder.sync_some(What::SyncFile(file), |disk_faults| {
-            Some(What::FailSync(file, disk_faults.drops_pages))
+        self.folder.sync_some(FileOperation::SyncFile(file), |disk_faults| {
+            Some(FileOperation::FailSync(file, disk_faults.drops_pages))
         })
     }
 }

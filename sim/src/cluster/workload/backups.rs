@@ -3,7 +3,7 @@
 use rivven_cluster::driver::backup::OnGap;
 use rivven_cluster::node::Caller;
 
-use super::stage::{Act, Actor, Phase};
+use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::FaultKind;
 
@@ -21,11 +21,11 @@ pub(super) async fn take(actor: Actor) {
     let client = actor.open(Caller::Operator);
     while !actor.is_over() {
         actor.pause(300, 3000).await;
-        actor.report(Act::BackupBegins);
+        actor.report(WorkloadEvent::BackupBegins);
         let mut file = Vec::new();
         if let Some(Ok(report)) = actor.before(Phase::Over, client.back_up(&mut file, OnGap::Continue)).await
         {
-            actor.report(Act::BackedUp(file, report));
+            actor.report(WorkloadEvent::BackedUp(file, report));
         }
     }
 }

@@ -8,7 +8,7 @@ use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata, Recove
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::raft::Step;
 
-use super::stage::{Act, Actor, Phase, draw_lifetime};
+use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -33,7 +33,9 @@ pub(super) async fn commit(actor: Actor) {
             _ => use_ended_session(&actor, &client).await,
         };
         match attempt {
-            Some((what, true)) => actor.report(Act::Violated(Rule::Clients, format!("{what} succeeded"))),
+            Some((what, true)) => {
+                actor.report(WorkloadEvent::Violated(Rule::Clients, format!("{what} succeeded")))
+            }
             Some((_, false)) => actor.reach(Mark::BlunderRejected),
             None => {}
         }

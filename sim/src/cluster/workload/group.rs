@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::admin::FIRST_TOPIC;
 use super::formats::{GROUP, PREFIX};
 use super::records::{open_manager, report_records};
-use super::stage::{Act, Actor, Phase, draw_lifetime};
+use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 use crate::cluster::checkers::{Delivery, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -92,7 +92,7 @@ impl Plan {
     /// Returns the program of a member. It starts again after each crash.
     pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
         Box::pin(async move {
-            actor.report(Act::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
+            actor.report(WorkloadEvent::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
             if self.starts_late && !self.begins_at_end {
                 actor.wait_until(actor.shape().faults_until / 2).await;
             }
@@ -141,7 +141,7 @@ impl Plan {
                 && self.guarantee == Guarantee::AtLeastOnce
             {
                 let (member, at) = (name.clone(), actor.moment().last);
-                actor.report(Act::Delivered(Delivery::Finished { member, position, at }));
+                actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
             match actor.before(Phase::Drained, member.next_before_end()).await {
                 None => break,
@@ -220,10 +220,10 @@ impl Plan {
         if batch.records.len() < all {
             actor.reach(Mark::PartFinished);
         }
-        actor.report(Act::Delivered(Delivery::Values(
+        actor.report(WorkloadEvent::Delivered(Delivery::Values(
             batch.records.into_iter().map(|read| read.record.value).collect(),
         )));
-        actor.report(Act::Delivered(Delivery::Processed { partition, offsets: first..end, how }));
+        actor.report(WorkloadEvent::Delivered(Delivery::Processed { partition, offsets: first..end, how }));
         Some(position)
     }
 

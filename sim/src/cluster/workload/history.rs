@@ -154,9 +154,9 @@ impl Line {
     }
 }
 
-type Words = (&'static str, String, serde_json::Value, serde_json::Value);
+type OperationFields = (&'static str, String, serde_json::Value, serde_json::Value);
 
-fn in_words(call: RegisterCall) -> Words {
+fn in_words(call: RegisterCall) -> OperationFields {
     use serde_json::Value::Null;
     match call.action {
         RegisterAction::Read { found } => ("read", call.key, Null, found.flatten().into()),
@@ -167,7 +167,7 @@ fn in_words(call: RegisterCall) -> Words {
     }
 }
 
-fn in_hex(operation: &Operation, answer: Option<&Bytes>) -> Words {
+fn in_hex(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let result = answer.map(|answer| hex(answer)).into();
     let name = match operation.call {

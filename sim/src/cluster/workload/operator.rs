@@ -10,7 +10,7 @@ use rivven_cluster::raft::Step;
 use tokio::time::sleep;
 
 use super::admin::move_replicas;
-use super::stage::{Act, Actor};
+use super::stage::{Actor, WorkloadEvent};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;
@@ -25,7 +25,7 @@ pub(super) async fn request(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     let (client, mut ends) = (actor.open(Caller::Operator), window.ends);
     if let Fault::JointRemoval { nodes } = &window.fault {
-        actor.report(Act::Removes(nodes.clone()));
+        actor.report(WorkloadEvent::Removes(nodes.clone()));
         ends = u64::MAX;
     }
     while actor.millis_elapsed() < ends {

@@ -17,7 +17,7 @@ use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
 
 use super::records::open_manager;
-use super::stage::{Act, Actor, Order, Phase};
+use super::stage::{Actor, HostCommand, Phase, WorkloadEvent};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::authority;
@@ -90,12 +90,12 @@ impl Operator {
         }
     }
 
-    fn order(&self, host: u64, order: Order) {
-        self.actor.report(Act::Order(host, order));
+    fn order(&self, host: u64, order: HostCommand) {
+        self.actor.report(WorkloadEvent::Order(host, order));
     }
 
     fn violates(&self, what: String) {
-        self.actor.report(Act::Violated(Rule::Procedures, what));
+        self.actor.report(WorkloadEvent::Violated(Rule::Procedures, what));
     }
 
     async fn is_ready(&self, host: u64) -> Result<(), String> {
@@ -140,7 +140,7 @@ impl Operator {
                 self.repeat("a client that was given only the stopped node has found another", step).await;
             }
             client.close();
-            self.order(host, Order::Start);
+            self.order(host, HostCommand::Start);
         }
         self.wait_all_ready().await;
     }
@@ -164,8 +164,8 @@ impl Operator {
     async fn upgrade(&self) {
         for (host, _) in self.wait_all_ready().await {
             self.restart_host(host).await;
-            self.order(host, Order::Upgrade);
-            self.order(host, Order::Start);
+            self.order(host, HostCommand::Upgrade);
+            self.order(host, HostCommand::Start);
             self.wait_ready(host).await;
         }
         self.raise_feature_level().await;
@@ -210,8 +210,8 @@ impl Operator {
             Ok((token, welcome))
         };
         let (token, welcome) = self.repeat("a node has joined", step).await;
-        self.order(host, Order::Join(welcome.node, welcome.members));
-        self.order(host, Order::Start);
+        self.order(host, HostCommand::Join(welcome.node, welcome.members));
+        self.order(host, HostCommand::Start);
         self.misuse(token).await;
     }
 
@@ -251,7 +251,7 @@ impl Operator {
             self.raise_feature_level().await;
             let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former).await;
             self.wait_all_ready().await;
-            self.order(host, Order::Wipe(true));
+            self.order(host, HostCommand::Wipe(true));
             if self.actor.one_in(2) {
                 self.move_replica_to(former).await;
             }
@@ -259,7 +259,7 @@ impl Operator {
             if self.actor.one_in(4) {
                 // The new node is lost, too.
                 sleep(self.actor.millis(0, 1000)).await;
-                self.order(host, Order::Wipe(false));
+                self.order(host, HostCommand::Wipe(false));
                 self.join(host).await;
             }
             if has_last_copy {

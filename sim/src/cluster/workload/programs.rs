@@ -6,7 +6,7 @@ use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::app::Application;
-use super::stage::{Site, Stage};
+use super::stage::{WorkloadEnvironment, WorldHandle};
 use super::{admin, backups, blunders, coordination, group, operator, procedures, records, tenants};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
@@ -22,8 +22,8 @@ impl Programs {
     pub(crate) fn of(
         scenario: &Scenario,
         app: &impl Application,
-        stage: &Stage,
-        site: &Arc<dyn Site>,
+        stage: &WorldHandle,
+        site: &Arc<dyn WorkloadEnvironment>,
     ) -> Programs {
         let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
         let actor = || stage.actor(site, seed);

@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::formats::FORMAT;
-use super::stage::{Act, Actor, Phase};
-use crate::cluster::checkers::{Rule, Told};
+use super::stage::{Actor, Phase, WorkloadEvent};
+use crate::cluster::checkers::{ClientResponse, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::RETRIES_WITHIN;
@@ -99,7 +99,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout: RETRIES, patience, batch_bytes, batch_records: 3 };
     let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
-    let order = Order::default();
+    let order = LastCommitted::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
@@ -136,9 +136,9 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
 
 /// The number and the offset of a producer's last committed record in each partition.
 #[derive(Clone, Default)]
-struct Order(Arc<Mutex<BTreeMap<PartitionId, (u64, Offset)>>>);
+struct LastCommitted(Arc<Mutex<BTreeMap<PartitionId, (u64, Offset)>>>);
 
-impl Order {
+impl LastCommitted {
     /// Sends the record with this number, and compares its offset with that of the last one.
     async fn check(
         self,
@@ -149,7 +149,7 @@ impl Order {
         let Some((partition, offset)) = sending.await else { return };
         let last = lock(&self.0).insert(partition, (number, offset));
         if last.is_some_and(|last| (last.0 < number) != (last.1 < offset)) {
-            actor.report(Act::Told(Told::Reordered(partition)));
+            actor.report(WorkloadEvent::Told(ClientResponse::Reordered(partition)));
         }
     }
 }
@@ -175,19 +175,23 @@ async fn send(
     match result {
         Ok(written) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {
-                actor.report(Act::Told(Told::Record { partition: written.partition, offset, value }));
+                actor.report(WorkloadEvent::Told(ClientResponse::Record {
+                    partition: written.partition,
+                    offset,
+                    value,
+                }));
                 return Some((written.partition, offset));
             }
             None => actor.reach(Mark::WrittenWithoutAll),
         },
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
-        Err(_) => actor.report(Act::Told(Told::Unwritten(value))),
+        Err(_) => actor.report(WorkloadEvent::Told(ClientResponse::Unwritten(value))),
     }
     None
 }
 
 /// A consumer, with the offset of the record that it must return next.
-struct Reading {
+struct CheckedConsumer {
     consumer: Consumer,
     due: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
@@ -205,7 +209,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
                 let consumer =
                     Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
-                Reading { consumer, due: None, sought_in: None, seen: None }
+                CheckedConsumer { consumer, due: None, sought_in: None, seen: None }
             };
             let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
             match (actor.below(20), reading.consumer.position().cloned()) {
@@ -227,7 +231,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
     }
 }
 
-impl Reading {
+impl CheckedConsumer {
     /// Deletes old records, whose producers have stopped retrying, or else searches for an offset.
     async fn delete_or_search(&mut self, actor: &Actor, offset: Offset) {
         let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), offset));
@@ -246,7 +250,7 @@ impl Reading {
         let found = found.await;
         if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
             let what = format!("a search for the batch at {wanted} has found offset {found}");
-            actor.report(Act::Violated(Rule::Records, what));
+            actor.report(WorkloadEvent::Violated(Rule::Records, what));
         }
     }
 
@@ -259,7 +263,7 @@ impl Reading {
                     records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
                 {
                     let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
-                    actor.report(Act::Violated(Rule::Records, what));
+                    actor.report(WorkloadEvent::Violated(Rule::Records, what));
                 }
                 self.due = records.last().map(|last| last.offset.next()).or(self.due);
                 report_records(actor, partition, &records);
@@ -269,12 +273,12 @@ impl Reading {
                 self.due = None;
                 match self.consumer.skip_to_valid() {
                     Some(Discontinuity::Deleted { start, .. }) => {
-                        actor.report(Act::Told(Told::Trimmed { partition, start }))
+                        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }))
                     }
                     Some(Discontinuity::Differs { .. })
                         if self.sought_in.take().is_none_or(|sought| sought == partition) =>
                     {
-                        actor.report(Act::Told(Told::Diverged(partition)))
+                        actor.report(WorkloadEvent::Told(ClientResponse::Diverged(partition)))
                     }
                     Some(_) => {}
                     None => self.consumer.seek(StartAt::Earliest),
@@ -290,9 +294,13 @@ pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[C
         records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
     {
         let what = format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
-        actor.report(Act::Violated(Rule::Records, what));
+        actor.report(WorkloadEvent::Violated(Rule::Records, what));
     }
     for Consumed { offset, record, .. } in records.first().into_iter().chain(records.last()) {
-        actor.report(Act::Told(Told::Record { partition, offset: *offset, value: record.value.clone() }));
+        actor.report(WorkloadEvent::Told(ClientResponse::Record {
+            partition,
+            offset: *offset,
+            value: record.value.clone(),
+        }));
     }
 }

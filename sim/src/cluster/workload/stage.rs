@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::formats::LIFETIME_MAX;
-use crate::cluster::checkers::{Checkers, Delivery, Observation, Rule, Told};
+use crate::cluster::checkers::{Checkers, ClientResponse, Delivery, Observation, Rule};
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::Shape;
@@ -32,7 +32,7 @@ use crate::kit::runtime::MILLISECOND;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What a world provides to programs.
-pub(crate) trait Site: Send + Sync {
+pub(crate) trait WorkloadEnvironment: Send + Sync {
     /// Opens a client that knows all hosts.
     fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
         self.client_of(None, caller.into(), timeout, seed)
@@ -74,9 +74,9 @@ impl Phase {
 }
 
 /// Something that a program reports to its world.
-pub(crate) enum Act {
+pub(crate) enum WorkloadEvent {
     Observed(Observation),
-    Told(Told),
+    Told(ClientResponse),
     Delivered(Delivery),
     Violated(Rule, String),
     /// The fault with this ID had an effect.
@@ -88,12 +88,12 @@ pub(crate) enum Act {
     /// The file of a backup. Only the pure world takes backups, and restores them itself.
     BackedUp(Vec<u8>, Report),
     /// An operator does something to a host.
-    Order(u64, Order),
+    Order(u64, HostCommand),
 }
 
 /// What an operator does to a host.
 #[derive(Clone, Debug)]
-pub(crate) enum Order {
+pub(crate) enum HostCommand {
     /// Shuts its node down gracefully.
     Stop,
     Start,
@@ -105,25 +105,25 @@ pub(crate) enum Order {
     Join(NodeId, Vec<PeerName>),
 }
 
-impl Act {
+impl WorkloadEvent {
     /// Passes a report on. Returns it if it is an order, which only the world can carry out.
     pub(crate) fn record(
         self,
         checkers: &mut Checkers,
         effects: &mut Effects,
         marks: &mut Coverage,
-    ) -> Option<(u64, Order)> {
+    ) -> Option<(u64, HostCommand)> {
         match self {
-            Act::Observed(observation) => checkers.observed(observation),
-            Act::Told(told) => checkers.heard(told),
-            Act::Delivered(delivery) => checkers.delivered(delivery),
-            Act::Violated(rule, what) => checkers.broken(rule, what),
-            Act::Effect(id, kind) => effects.count(id, kind),
-            Act::Reached(mark) => marks.note(mark),
-            Act::Removes(nodes) => checkers.wants_removed(&nodes),
-            Act::BackupBegins => checkers.backup_begins(),
-            Act::BackedUp(..) => {}
-            Act::Order(host, order) => return Some((host, order)),
+            WorkloadEvent::Observed(observation) => checkers.observed(observation),
+            WorkloadEvent::Told(told) => checkers.heard(told),
+            WorkloadEvent::Delivered(delivery) => checkers.delivered(delivery),
+            WorkloadEvent::Violated(rule, what) => checkers.broken(rule, what),
+            WorkloadEvent::Effect(id, kind) => effects.count(id, kind),
+            WorkloadEvent::Reached(mark) => marks.note(mark),
+            WorkloadEvent::Removes(nodes) => checkers.wants_removed(&nodes),
+            WorkloadEvent::BackupBegins => checkers.backup_begins(),
+            WorkloadEvent::BackedUp(..) => {}
+            WorkloadEvent::Order(host, order) => return Some((host, order)),
         }
         None
     }
@@ -143,7 +143,7 @@ pub(crate) struct Moment {
 
 /// The connection between a world and its programs.
 #[derive(Clone)]
-pub(crate) struct Stage(Arc<Shared>);
+pub(crate) struct WorldHandle(Arc<Shared>);
 
 struct Shared {
     shape: Shape,
@@ -156,7 +156,7 @@ struct Shared {
 struct State {
     moment: Moment,
     phase: Phase,
-    acts: Vec<Act>,
+    acts: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped on the operator's order.
     stopped: BTreeSet<u64>,
     /// What the operator is waiting for, until all procedures are done.
@@ -165,15 +165,19 @@ struct State {
     streams: Vec<Arc<Mutex<Stream>>>,
 }
 
-impl Stage {
-    pub(crate) fn new(shape: &Shape, faults: &[Window]) -> Stage {
+impl WorldHandle {
+    pub(crate) fn new(shape: &Shape, faults: &[Window]) -> WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
         let state = State { operator: has_procedure.then(String::new), ..State::default() };
-        Stage(Arc::new(Shared { shape: shape.clone(), state: Mutex::new(state), changed: Notify::new() }))
+        WorldHandle(Arc::new(Shared {
+            shape: shape.clone(),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        }))
     }
 
     /// Creates the actor of a program.
-    pub(crate) fn actor(&self, site: &Arc<dyn Site>, seed: Seed) -> Actor {
+    pub(crate) fn actor(&self, site: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
         let mut state = lock(&self.0.state);
         let number = to_u64(state.streams.len());
         let choices = Arc::new(Mutex::new(seed.stream("program", number)));
@@ -204,7 +208,7 @@ impl Stage {
     }
 
     /// Returns what the programs have reported since the last call.
-    pub(crate) fn take_acts(&self) -> Vec<Act> {
+    pub(crate) fn take_acts(&self) -> Vec<WorkloadEvent> {
         core::mem::take(&mut lock(&self.0.state).acts)
     }
 
@@ -242,8 +246,8 @@ impl Stage {
 /// One program's access to the stage. Its clones share its random stream.
 #[derive(Clone)]
 pub(crate) struct Actor {
-    stage: Stage,
-    site: Arc<dyn Site>,
+    stage: WorldHandle,
+    site: Arc<dyn WorkloadEnvironment>,
     /// Number of the program, unique in the run.
     pub(crate) number: u64,
     choices: Arc<Mutex<Stream>>,
@@ -367,25 +371,25 @@ impl Actor {
         }
     }
 
-    pub(crate) fn report(&self, act: Act) {
+    pub(crate) fn report(&self, act: WorkloadEvent) {
         lock(&self.stage.0.state).acts.push(act);
     }
 
     pub(crate) fn observe(&self, observation: Observation) {
-        self.report(Act::Observed(observation));
+        self.report(WorkloadEvent::Observed(observation));
     }
 
     pub(crate) fn reach(&self, mark: Mark) {
-        self.report(Act::Reached(mark));
+        self.report(WorkloadEvent::Reached(mark));
     }
 
     pub(crate) fn count(&self, window: &Window) {
-        self.report(Act::Effect(window.id, window.fault.kind()));
+        self.report(WorkloadEvent::Effect(window.id, window.fault.kind()));
     }
 
     /// Shuts the node of a host down, and waits until it has stopped.
     pub(crate) async fn stop(&self, host: u64) {
-        self.report(Act::Order(host, Order::Stop));
+        self.report(WorkloadEvent::Order(host, HostCommand::Stop));
         self.stage.wait_for(|state| state.stopped.remove(&host)).await;
     }
 

@@ -16,7 +16,7 @@ use rivven_cluster::time::WallSeconds;
 
 use super::decay::Decay;
 use super::listing::Listing;
-use super::stored::{Ended, Image, Stored, StoredDisk};
+use super::stored::{Image, InterruptedWrite, Stored, StoredDisk};
 use crate::cluster::releases::protocol::Files;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
@@ -202,7 +202,7 @@ impl NodeDisk {
     }
 
     /// Ends the process, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
+    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
         self.database.cut(cut, &mut random.clone());
         match &mut self.log {
             LogDisk::Batches(disk) => disk.cut(random),
@@ -413,14 +413,14 @@ impl BatchDisk {
         batch.logs.iter().for_each(|change| self.records.apply(change));
     }
 
-    fn cut(&mut self, random: &mut Stream) -> Ended {
-        let Some(batch) = self.in_flight.take() else { return Ended::Idle };
+    fn cut(&mut self, random: &mut Stream) -> InterruptedWrite {
+        let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
         let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
         if fails || random.chance(1, 2) {
-            return Ended::Lost { shows: true };
+            return InterruptedWrite::Lost { shows: true };
         }
         self.keep(&batch);
-        Ended::Kept
+        InterruptedWrite::Kept
     }
 }
 

@@ -6,11 +6,11 @@ use rivven_cluster::id::PeerName;
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Address {
     pub(crate) node: u64,
-    spelling: Spelling,
+    spelling: NameVariant,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Spelling {
+enum NameVariant {
     /// The original name.
     First,
     /// An alias of the original name.
@@ -35,18 +35,18 @@ pub(crate) struct Names {
 impl Names {
     /// Returns the name that a node advertises for itself.
     pub(crate) fn own(self, node: u64) -> Address {
-        Address { node, spelling: if self.have_moved { Spelling::Moved } else { Spelling::First } }
+        Address { node, spelling: if self.have_moved { NameVariant::Moved } else { NameVariant::First } }
     }
 
     /// Returns the name of a peer in the configuration file of `node`.
     pub(crate) fn listed(self, node: u64, peer: u64) -> Address {
         let is_second = self.are_two && (node + peer) % 2 == 1;
-        if is_second { Address { node: peer, spelling: Spelling::Second } } else { self.own(peer) }
+        if is_second { Address { node: peer, spelling: NameVariant::Second } } else { self.own(peer) }
     }
 
     /// Checks that the name resolves to a node at this time.
     pub(crate) fn lead_to(self, address: Address) -> bool {
-        (address.spelling == Spelling::Moved) == self.have_moved
+        (address.spelling == NameVariant::Moved) == self.have_moved
     }
 }
 
@@ -55,25 +55,25 @@ impl Address {
     pub(crate) fn name(self) -> PeerName {
         let Address { node, spelling } = self;
         let name = match spelling {
-            Spelling::First => format!("node{node}:9093"),
-            Spelling::Second => format!("node{node}.second:9093"),
-            Spelling::Moved => format!("node{node}.moved:9093"),
+            NameVariant::First => format!("node{node}:9093"),
+            NameVariant::Second => format!("node{node}.second:9093"),
+            NameVariant::Moved => format!("node{node}.moved:9093"),
         };
         name.parse().expect("a sound name")
     }
 
     /// Checks whether this is the alias of a node.
     pub(crate) fn is_second(self) -> bool {
-        self.spelling == Spelling::Second
+        self.spelling == NameVariant::Second
     }
 
     /// Parses a name that [`Address::name`] has built.
     pub(crate) fn of(name: &PeerName) -> Address {
         let host = name.host().trim_start_matches("node");
         let (node, spelling) = match host.split_once('.') {
-            Some((node, "second")) => (node, Spelling::Second),
-            Some((node, _)) => (node, Spelling::Moved),
-            None => (host, Spelling::First),
+            Some((node, "second")) => (node, NameVariant::Second),
+            Some((node, _)) => (node, NameVariant::Moved),
+            None => (host, NameVariant::First),
         };
         Address { node: node.parse().expect("a name that was made here"), spelling }
     }

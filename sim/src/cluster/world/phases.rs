@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::stage::{Phase, Stage};
+use crate::cluster::workload::stage::{Phase, WorldHandle};
 use crate::kit::faults::Fault;
 
 /// Interval between the checks whether a phase can end, in milliseconds.
@@ -57,7 +57,7 @@ impl Phases {
         shape: &mut Shape,
         now: u64,
         service: &Service,
-        stage: &Stage,
+        stage: &WorldHandle,
         checkers: &mut Checkers,
     ) {
         if let Some(goal) = stage.operator() {

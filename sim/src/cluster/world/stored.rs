@@ -85,7 +85,7 @@ pub(super) trait Stored: Send {
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
     fn is_renaming(&self) -> bool;
-    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended;
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite;
     fn image(&self) -> Image;
     fn replace(&mut self, image: Image);
     fn rot(&mut self, random: &mut Stream) -> u64;
@@ -313,7 +313,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.medium.is_renaming()
     }
 
-    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
         if self.store.is_some() {
             self.catch_up();
         }
@@ -322,9 +322,9 @@ impl<M: Medium> Stored for StoredDisk<M> {
         let lost = self.medium.cut(cut, random);
         self.store = None;
         match was_busy {
-            _ if lost.is_any() => Ended::Lost { shows: lost.shows(cut) },
-            true => Ended::Kept,
-            false => Ended::Idle,
+            _ if lost.is_any() => InterruptedWrite::Lost { shows: lost.shows(cut) },
+            true => InterruptedWrite::Kept,
+            false => InterruptedWrite::Idle,
         }
     }
 
@@ -521,7 +521,7 @@ impl Image {
 
 /// What happened to the write in progress when the process ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Ended {
+pub(super) enum InterruptedWrite {
     /// No write was in progress.
     Idle,
     /// The write is durable, but the node was not notified.

@@ -22,9 +22,9 @@ use crate::kit::runtime::panics::caught;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A disturbance, with its rules.
-type Play = fn(&mut World);
+type Disturbance = fn(&mut World);
 
-const PLAYS: [(&str, Play); 7] = [
+const PLAYS: [(&str, Disturbance); 7] = [
     ("callers in the process flooded the leader", flood),
     ("a follower came back during constant reads", constant_reads),
     ("a quiet cluster committed a command", quiet_commit),

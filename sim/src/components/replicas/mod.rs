@@ -72,7 +72,7 @@ fn play_from(draws: Stream, seed: u64, steps: u64, narrates: bool) -> Outcome {
     let run = caught(|| {
         for step in 0..steps {
             played = step;
-            world.tell(|| format!("step {step}"));
+            world.narrate(|| format!("step {step}"));
             world.step();
             world.check();
         }

@@ -201,7 +201,7 @@ impl SmallWorld for Small {
                 left.elections -= 1;
                 let (partition, epoch) = (world.partition, world.record().epoch);
                 let election = Election::Designated(node);
-                let _ = world.order(Command::ElectLeader { partition, epoch, election });
+                let _ = world.commit_metadata(Command::ElectLeader { partition, epoch, election });
             }
             Event::Lag => {
                 left.lags -= 1;

@@ -11,7 +11,7 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::time::WallSeconds;
 
 use super::marks::Mark;
-use super::world::{Asked, FACTOR, Packet, World};
+use super::world::{FACTOR, Packet, PendingProduce, World};
 
 /// Maximum length of a log. In short logs, more events concern the same records.
 const LOG_MAX: u64 = 14;
@@ -84,7 +84,7 @@ impl World {
         let (stamp, time) = (None, WallSeconds::default());
         replica.produce(Produce { request, acks, until, count, stamp, time, records });
         if acks != Acks::None {
-            self.asked.insert(request, Asked { host, acks, values });
+            self.asked.insert(request, PendingProduce { host, acks, values });
         }
         self.settle(host);
     }
@@ -139,7 +139,7 @@ impl World {
 
     pub(super) fn deliver(&mut self, packet: Packet) {
         let now = self.now;
-        self.tell(|| format!("  arrives: {packet:?}"));
+        self.narrate(|| format!("  arrives: {packet:?}"));
         match packet {
             Packet::Fetch { from, to, fetch } => {
                 let asker = self.hosts[from].node;
@@ -175,7 +175,7 @@ impl World {
             Packet::Alter(alteration) => {
                 let (leader_epoch, epoch) = (alteration.leader_epoch, alteration.epoch);
                 let to = host_of(alteration.leader);
-                if let Err(refusal) = self.order(Command::AlterPartition(alteration)) {
+                if let Err(refusal) = self.commit_metadata(Command::AlterPartition(alteration)) {
                     self.send(Packet::Refused { to, leader_epoch, epoch, refusal });
                 }
             }
@@ -196,7 +196,7 @@ impl World {
                 (node.synced, node.checkpoint) = (log, committed);
                 replica.written(mark);
                 let (node, end) = (node.node, node.synced.end());
-                self.tell(|| format!("  node {node} has synced up to {end}"));
+                self.narrate(|| format!("  node {node} has synced up to {end}"));
             }
             None if node.is_dirty => {
                 let committed = replica.high_watermark().value();
@@ -288,7 +288,7 @@ impl World {
             }
         };
         let partition = self.partition;
-        let _ = self.order(Command::ElectLeader { partition, epoch, election });
+        let _ = self.commit_metadata(Command::ElectLeader { partition, epoch, election });
     }
 
     fn move_partition(&mut self) {
@@ -297,7 +297,7 @@ impl World {
         if moves && self.draws.chance(1, 2) {
             let view = self.history.last().expect("the topic is there");
             let are_few = view.partition.in_sync.len() < view.min_in_sync;
-            let done = self.order(Command::CancelReassignment { partition, epoch });
+            let done = self.commit_metadata(Command::CancelReassignment { partition, epoch });
             self.gave_up_copies |= are_few && done.is_ok();
             self.marks.add(Mark::Cancelled, u64::from(done.is_ok()));
             return;
@@ -311,7 +311,7 @@ impl World {
             target.swap(place, place + to_usize(self.draws.below(rest)));
         }
         target.truncate(FACTOR.into());
-        let done = self.order(Command::StartReassignment { partition, epoch, target });
+        let done = self.commit_metadata(Command::StartReassignment { partition, epoch, target });
         self.marks.add(Mark::Reassigned, u64::from(done.is_ok()));
     }
 
@@ -329,7 +329,7 @@ impl World {
                 recovery: None,
                 retention: None,
             };
-            let _ = self.order(command);
+            let _ = self.commit_metadata(command);
             return;
         }
         let node = self.hosts[host].node;
@@ -338,7 +338,7 @@ impl World {
         };
         let (epoch, seen) = (record.epoch, record.changed);
         if self.draws.chance(1, 3) {
-            let _ = self.order(Command::BeginShutdown { node, epoch, seen });
+            let _ = self.commit_metadata(Command::BeginShutdown { node, epoch, seen });
         }
     }
 

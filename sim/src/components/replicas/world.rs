@@ -43,7 +43,7 @@ pub(super) enum Packet {
 
 /// A producer's request that has not been answered.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct PendingProduce {
     pub(super) host: usize,
     pub(super) acks: Acks,
     pub(super) values: Vec<u64>,
@@ -67,7 +67,7 @@ pub(super) struct World {
     pub(super) committed: BTreeMap<u64, Record>,
     /// Leader of each epoch.
     pub(super) leaders: BTreeMap<LeaderEpoch, NodeId>,
-    pub(super) asked: BTreeMap<RequestId, Asked>,
+    pub(super) asked: BTreeMap<RequestId, PendingProduce>,
     /// Whether a reassignment was cancelled while too few replicas were in sync. That discards complete replicas, so
     /// fewer disks may be lost than the topic promises.
     pub(super) gave_up_copies: bool,
@@ -155,7 +155,7 @@ impl World {
             retention: Retention::default(),
         };
         let assignments = vec![(1..=u64::from(FACTOR)).filter_map(NodeId::new).collect()];
-        let created = world.order(Command::CreateTopic { spec, assignments });
+        let created = world.commit_metadata(Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = created else { panic!("no topic: {created:?}") };
         world.partition.topic = topic;
         world.note_view();
@@ -164,10 +164,10 @@ impl World {
     }
 
     /// Commits a command to the metadata log, and applies it.
-    pub(super) fn order(&mut self, command: Command) -> Result<Outcome, Refusal> {
+    pub(super) fn commit_metadata(&mut self, command: Command) -> Result<Outcome, Refusal> {
         self.index = self.index.next();
         let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.index, &command);
-        self.tell(|| format!("  ordered: {command:?}: {result:?}"));
+        self.narrate(|| format!("  ordered: {command:?}: {result:?}"));
         if !deltas.is_empty() {
             self.note_view();
         }
@@ -185,7 +185,7 @@ impl World {
             self.marks.add(Mark::ElectedEligible, u64::from(is_new && is_eligible));
         }
         self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
-        self.tell(|| format!("  view {}: {:?}", self.history.len(), view.partition));
+        self.narrate(|| format!("  view {}: {:?}", self.history.len(), view.partition));
         self.history.push(Shared::new(view));
     }
 
@@ -198,7 +198,7 @@ impl World {
     pub(super) fn observe(&mut self, host: usize, seen: usize) {
         let view = View::clone(&self.history[seen]);
         let now = self.now;
-        self.tell(|| format!("  node {} sees view {seen}", self.hosts[host].node));
+        self.narrate(|| format!("  node {} sees view {seen}", self.hosts[host].node));
         let node = &mut *self.hosts[host];
         node.seen = seen;
         let Some(session) = node.session else { return };
@@ -216,7 +216,7 @@ impl World {
     pub(super) fn settle(&mut self, host: usize) {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
             self.mix(to_u64(host));
-            self.tell(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
+            self.narrate(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
             let node = &mut *self.hosts[host];
             match effect {
                 Effect::Append(batch) => {
@@ -293,7 +293,7 @@ impl World {
                 "node:1".parse().expect("a sound name"),
             )
         };
-        let registered = self.order(Command::RegisterNode(registration));
+        let registered = self.commit_metadata(Command::RegisterNode(registration));
         let Ok(Outcome::Registered(session)) = registered else { panic!("not registered: {registered:?}") };
         self.hosts[host].session = Some(session);
         if let Some(last) = self.history.len().checked_sub(1) {
@@ -305,7 +305,7 @@ impl World {
         let node = self.hosts[host].node;
         let Some(record) = self.metadata.node(node) else { return };
         let (epoch, seen) = (record.epoch, record.changed);
-        let _ = self.order(Command::FenceNode { node, epoch, seen, reason });
+        let _ = self.commit_metadata(Command::FenceNode { node, epoch, seen, reason });
     }
 
     pub(super) fn unfence(&mut self, host: usize) {
@@ -313,7 +313,7 @@ impl World {
         let Some(record) = self.metadata.node(node) else { return };
         let (epoch, seen, state) = (record.epoch, record.changed, record.state);
         if session == Some(epoch) && state == NodeState::Fenced {
-            let _ = self.order(Command::UnfenceNode { node, epoch, seen, applied: self.index });
+            let _ = self.commit_metadata(Command::UnfenceNode { node, epoch, seen, applied: self.index });
         }
     }
 
@@ -332,7 +332,7 @@ impl World {
         (node.is_up, node.session, node.replica, node.is_dirty) = (false, None, None, false);
         self.asked.retain(|_, asked| asked.host != host);
         self.marks.add(Mark::Crashed, 1);
-        self.tell(|| format!("  node {} crashes", self.hosts[host].node));
+        self.narrate(|| format!("  node {} crashes", self.hosts[host].node));
     }
 
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
@@ -353,7 +353,7 @@ impl World {
         node.checkpoint = 0;
         node.token += 1;
         self.marks.add(Mark::DiskLost, 1);
-        self.tell(|| format!("  node {} has another disk, with {left} records", self.hosts[host].node));
+        self.narrate(|| format!("  node {} has another disk, with {left} records", self.hosts[host].node));
     }
 
     pub(super) fn send(&mut self, packet: Packet) {
@@ -361,7 +361,7 @@ impl World {
     }
 
     /// Prints what happens, if the run is narrated.
-    pub(super) fn tell(&self, text: impl FnOnce() -> String) {
+    pub(super) fn narrate(&self, text: impl FnOnce() -> String) {
         if self.narrates {
             println!("{}", text());
         }

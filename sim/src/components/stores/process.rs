@@ -124,8 +124,8 @@ impl Processes {
         let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
         match self.work(number, folder) {
             Ok(()) => Ok(End::InOrder),
-            Err(Trouble::Rule(what)) => Err(format!("process {number}: {what}")),
-            Err(Trouble::Store(error)) => {
+            Err(ProcessError::Rule(what)) => Err(format!("process {number}: {what}")),
+            Err(ProcessError::Store(error)) => {
                 let has_failed = self.counts.failed_syncs.load(Ordering::Relaxed) > failures;
                 if folder.has_ended() || has_failed {
                     Ok(End::Broken)
@@ -137,11 +137,11 @@ impl Processes {
     }
 
     /// Opens the store, and carries out operations.
-    fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), Trouble> {
+    fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
         let mut store =
             SegmentStorage::resume_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES, |_| {})?;
         if folder.has_ended() {
-            return Err(Trouble::Store(has_ended()));
+            return Err(ProcessError::Store(has_ended()));
         }
         // What the store has read is durable from here on.
         self.disk.settle();
@@ -165,7 +165,7 @@ impl Processes {
     }
 
     /// Checks the contents at the start of a process.
-    fn check_what_is_there(&mut self, store: &mut impl Storage) -> Result<(), Trouble> {
+    fn check_what_is_there(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
         let found = with_batches(store.recover()?, self.disk.attach(), &owner())?;
         let in_flight = self.in_flight.take();
         if found != self.life.durable
@@ -177,13 +177,13 @@ impl Processes {
             self.marks.add(Mark::Lost, u64::from(in_flight.is_some()));
         }
         if found != self.life.durable {
-            return Err(Trouble::Rule(difference(&found, &self.life.durable)));
+            return Err(ProcessError::Rule(difference(&found, &self.life.durable)));
         }
         self.life.try_records(store)?;
         Ok(())
     }
 
-    fn carry_out_all(&mut self, process: &mut Process) -> Result<(), Trouble> {
+    fn carry_out_all(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.choices.between(20, 120) {
             self.take_saved(process)?;
             match self.life.step() {
@@ -204,14 +204,14 @@ impl Processes {
         self.take_saved(process)
     }
 
-    fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), Trouble> {
+    fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), ProcessError> {
         let written = process.store.write(&batch);
         let step = Step::Write(batch);
         if written.is_err() || process.folder.has_ended() {
             // The batch was not acknowledged.
             self.in_flight = Some(step);
             written?;
-            return Err(Trouble::Store(has_ended()));
+            return Err(ProcessError::Store(has_ended()));
         }
         self.disk.settle();
         self.life.done(&step);
@@ -233,7 +233,7 @@ impl Processes {
     }
 
     /// Tells the node that its snapshot is saved, if it is. The next batch refers to it.
-    fn take_saved(&mut self, process: &mut Process) -> Result<(), Trouble> {
+    fn take_saved(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         let Some((snapshot, result)) = process.saving.take() else { return Ok(()) };
         let Some((saved, saver)) = lock(&result).take() else {
             process.saving = Some((snapshot, result));
@@ -242,7 +242,7 @@ impl Processes {
         process.saver = Some(saver);
         saved?;
         if process.folder.has_ended() {
-            return Err(Trouble::Store(has_ended()));
+            return Err(ProcessError::Store(has_ended()));
         }
         self.disk.settle();
         self.life.give_saved(snapshot);
@@ -281,15 +281,15 @@ fn has_ended() -> StorageError {
 }
 
 /// Why a process does not go on.
-enum Trouble {
+enum ProcessError {
     /// An error of the store. A fault may explain it.
     Store(StorageError),
     /// A broken rule.
     Rule(String),
 }
 
-impl From<StorageError> for Trouble {
-    fn from(error: StorageError) -> Trouble {
-        Trouble::Store(error)
+impl From<StorageError> for ProcessError {
+    fn from(error: StorageError) -> ProcessError {
+        ProcessError::Store(error)
     }
 }

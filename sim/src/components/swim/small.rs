@@ -92,11 +92,11 @@ pub enum Event {
 struct Packet {
     from: usize,
     to: usize,
-    what: What,
+    what: PacketBody,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum PacketBody {
     Datagram(Vec<u8>),
     Question(CallId, Question),
     Answer(CallId, Answer),
@@ -106,9 +106,9 @@ impl Hash for Packet {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.from, self.to).hash(state);
         match &self.what {
-            What::Datagram(bytes) => (0, bytes).hash(state),
-            What::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
-            What::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
+            PacketBody::Datagram(bytes) => (0, bytes).hash(state),
+            PacketBody::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
+            PacketBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
         }
     }
 }
@@ -180,11 +180,13 @@ impl Small {
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
             let (to, what) = match output {
-                Output::Datagram { to, bytes } => (slot_at(to.address), What::Datagram(bytes)),
-                Output::Ask { call, to, question } => (slot_at(to.address), What::Question(call, question)),
+                Output::Datagram { to, bytes } => (slot_at(to.address), PacketBody::Datagram(bytes)),
+                Output::Ask { call, to, question } => {
+                    (slot_at(to.address), PacketBody::Question(call, question))
+                }
                 Output::Answer { call, answer } => {
                     let (asker, call) = asker_of(call);
-                    (asker, What::Answer(call, answer))
+                    (asker, PacketBody::Answer(call, answer))
                 }
                 Output::Resolve(_) | Output::Event(_) => continue,
             };
@@ -202,11 +204,11 @@ impl Small {
         let Packet { from, to, what } = packet.clone();
         let (from_id, via) = (id_of(from), address_of(from));
         let input = match what {
-            What::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
-            What::Question(call, question) => {
+            PacketBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
+            PacketBody::Question(call, question) => {
                 Input::Asked { call: numbered(from, call), from: from_id, question }
             }
-            What::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
+            PacketBody::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
         };
         self.step(to, |swim, now| swim.handle(now, input));
     }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::swim::{Caution, Event, Input, State, Swim};
 
-use super::world::{Setting, Told, World, id_of, is_death, slot_of};
+use super::world::{ReportedEvent, Setting, World, id_of, is_death, slot_of};
 
 /// One measured quantity.
 #[derive(Clone, Debug)]
@@ -329,7 +329,7 @@ pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
         world.run_for(Duration::from_secs(3) + Duration::from_millis(number * 91));
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        let is_wrong = |told: &&Told| matches!(told.event, Event::Dead(id) if slot_of(id) != 0);
+        let is_wrong = |told: &&ReportedEvent| matches!(told.event, Event::Dead(id) if slot_of(id) != 0);
         deaths += to_u64(world.told.iter().filter(is_wrong).count());
     }
     let name = format!("healthy members declared dead by one that was stopped for 30 s, {tries} runs");
@@ -367,7 +367,8 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
                 world.run_for(Duration::from_millis(pause + 1));
                 played += pause + 1;
             }
-            let is_false = |told: &&Told| matches!(told.event, Event::Dead(id) if slot_of(id) >= slow);
+            let is_false =
+                |told: &&ReportedEvent| matches!(told.event, Event::Dead(id) if slot_of(id) >= slow);
             deaths += to_u64(world.told.iter().filter(is_false).count());
         }
     }

@@ -34,12 +34,12 @@ pub(crate) struct Datagrams {
     network_faults: Arc<Mutex<NetworkFaults>>,
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
-    post: Arc<Mutex<Post>>,
+    post: Arc<Mutex<SocketTable>>,
 }
 
 /// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
 #[derive(Default)]
-struct Post {
+struct SocketTable {
     hosts: BTreeMap<IpAddr, Host>,
     bound: BTreeSet<SocketAddr>,
     mailboxes: BTreeMap<SocketAddr, Mailbox>,

@@ -25,7 +25,7 @@ use crate::base::id::NodeId;
 
 /// What the receiver has.
 #[derive(Debug, Deserialize, Serialize)]
-enum Have {
+enum ReceiverState {
     Nothing,
     Whole(Revision),
     /// The rows of this revision, up to a key.
@@ -34,7 +34,7 @@ enum Have {
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Request {
-    have: Have,
+    have: ReceiverState,
     /// Number of calls in the revision that the receiver needs.
     needs: u64,
     /// Lowest version whose calls it can make.
@@ -44,7 +44,7 @@ pub(super) struct Request {
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-enum Piece {
+enum TransferChunk {
     /// The source has nothing to offer yet.
     Nothing,
     Calls {
@@ -71,7 +71,7 @@ struct Fragment {
 }
 
 /// The reading that a request asks for. It needs no lock.
-pub(super) enum Reading {
+pub(super) enum ReadPlan {
     Nothing,
     Calls { view: Arc<dyn View>, stamp: Stamp, after: Revision },
     Rows { view: Arc<dyn View>, of: Revision, after: Option<Bytes> },
@@ -81,54 +81,61 @@ impl Engine {
     /// Returns the request for the next piece.
     pub(super) fn request(&self, gap: Option<StateGap>) -> Bytes {
         let have = match &self.stamp.phase {
-            Phase::Copying { after, .. } => Have::Rows(self.stamp.head, after.clone()),
+            Phase::Copying { after, .. } => ReceiverState::Rows(self.stamp.head, after.clone()),
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
             Phase::Whole if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
-                Have::Whole(self.stamp.head)
+                ReceiverState::Whole(self.stamp.head)
             }
-            Phase::Whole | Phase::Void => Have::Nothing,
+            Phase::Whole | Phase::Void => ReceiverState::Nothing,
         };
         let (needs, lowest_version, offset) = (self.at.calls, self.lowest_version, self.partial.0.len());
         seal(&Request { have, needs, lowest_version, offset }).into()
     }
 
     /// Decides what a node gets, and keeps that for it. `is_latest` is true if no node can be ahead of this one.
-    pub(super) fn plan(&mut self, to: NodeId, request: &Request, is_latest: bool) -> DatabaseResult<Reading> {
+    pub(super) fn plan(
+        &mut self,
+        to: NodeId,
+        request: &Request,
+        is_latest: bool,
+    ) -> DatabaseResult<ReadPlan> {
         if !self.is_usable {
-            return Ok(Reading::Nothing);
+            return Ok(ReadPlan::Nothing);
         }
         let (view, head) = (self.view()?, self.stamp.head);
         let pinned = self.readers.remove(&to).and_then(|reader| reader.pinned);
         let is_supported = |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
         let mut keep = |calls, pinned| self.readers.insert(to, Reader { calls, pinned, idle: 0 });
         match &request.have {
-            Have::Whole(after)
+            ReceiverState::Whole(after)
                 if journal::calls_after(&*view, &self.stamp, *after)?.is_some_and(is_supported) =>
             {
                 keep(after.calls, None);
-                return Ok(Reading::Calls { view, stamp: self.stamp.clone(), after: *after });
+                return Ok(ReadPlan::Calls { view, stamp: self.stamp.clone(), after: *after });
             }
-            Have::Whole(theirs) if theirs.calls > head.calls && !is_latest => return Ok(Reading::Nothing),
-            Have::Rows(of, after) => {
+            ReceiverState::Whole(theirs) if theirs.calls > head.calls && !is_latest => {
+                return Ok(ReadPlan::Nothing);
+            }
+            ReceiverState::Rows(of, after) => {
                 let mut views = pinned.into_iter().chain([(head, Arc::clone(&view))]);
                 if let Some((of, view)) = views.find(|(revision, _)| revision == of) {
                     keep(of.calls, Some((of, Arc::clone(&view))));
-                    return Ok(Reading::Rows { view, of, after: after.clone() });
+                    return Ok(ReadPlan::Rows { view, of, after: after.clone() });
                 }
             }
-            Have::Whole(_) | Have::Nothing => {
+            ReceiverState::Whole(_) | ReceiverState::Nothing => {
                 // The first piece was lost, or comes in fragments.
                 if let Some((of, view)) = pinned {
                     keep(of.calls, Some((of, Arc::clone(&view))));
-                    return Ok(Reading::Rows { view, of, after: None });
+                    return Ok(ReadPlan::Rows { view, of, after: None });
                 }
             }
         }
         if head.calls < request.needs {
-            return Ok(Reading::Nothing);
+            return Ok(ReadPlan::Nothing);
         }
         keep(head.calls, Some((head, Arc::clone(&view))));
-        Ok(Reading::Rows { view, of: head, after: None })
+        Ok(ReadPlan::Rows { view, of: head, after: None })
     }
 
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
@@ -145,8 +152,8 @@ impl Engine {
             return Ok(!bytes.is_empty());
         }
         match unseal(&core::mem::take(&mut self.partial.0)) {
-            Some(Piece::Calls { after, calls }) => self.receive_calls(after, calls),
-            Some(Piece::Rows { of, after, rows, is_last }) => {
+            Some(TransferChunk::Calls { after, calls }) => self.receive_calls(after, calls),
+            Some(TransferChunk::Rows { of, after, rows, is_last }) => {
                 let has_reached =
                     |phase: &Phase| matches!(phase, Phase::Copying { after: ours, .. } if *ours == after);
                 if after.is_none() {
@@ -161,7 +168,7 @@ impl Engine {
                 )?;
                 Ok(true)
             }
-            Some(Piece::Nothing) | None => Ok(false),
+            Some(TransferChunk::Nothing) | None => Ok(false),
         }
     }
 
@@ -178,17 +185,18 @@ impl Engine {
     }
 }
 
-impl Reading {
+impl ReadPlan {
     /// Reads a piece of about `bytes` bytes, and returns the message with the fragment that was requested.
     pub(super) fn answer(self, request: &Request, bytes: usize) -> DatabaseResult<Bytes> {
         let piece = match self {
-            Reading::Nothing => Piece::Nothing,
-            Reading::Calls { view, stamp, after } => {
-                Piece::Calls { after, calls: read_calls(&*view, &stamp, (after, request.needs), bytes)? }
-            }
-            Reading::Rows { view, of, after } => {
+            ReadPlan::Nothing => TransferChunk::Nothing,
+            ReadPlan::Calls { view, stamp, after } => TransferChunk::Calls {
+                after,
+                calls: read_calls(&*view, &stamp, (after, request.needs), bytes)?,
+            },
+            ReadPlan::Rows { view, of, after } => {
                 let (rows, is_last) = read_rows(&*view, after.as_deref(), bytes)?;
-                Piece::Rows { of, after, rows, is_last }
+                TransferChunk::Rows { of, after, rows, is_last }
             }
         };
         let piece = Bytes::from(seal(&piece));

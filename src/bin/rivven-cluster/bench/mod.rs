@@ -29,7 +29,7 @@ use rivven_cluster::quic::Client;
 use self::attack::{Attack, Attackers};
 use self::load::{Load, Measured, Work};
 use self::pace::Plan;
-use self::report::{Against, Disk, Report, Row};
+use self::report::{Baseline, Disk, Report, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
@@ -270,7 +270,7 @@ async fn measure(
             let before = other.row(work, clients, timing).await?;
             let row = bench.row(work, clients, timing).await?;
             let after = other.row(work, clients, timing).await?;
-            rows.extend(compared(before, row, after, |share| Against::Unrecorded { share }));
+            rows.extend(compared(before, row, after, |share| Baseline::Unrecorded { share }));
         } else if let Some(attack) = options.under_attack {
             let before = bench.row(work, clients, timing).await?;
             let attackers = Attackers::start(cluster, attack)?;
@@ -278,7 +278,7 @@ async fn measure(
             let acts = attackers.stop().await;
             let after = bench.row(work, clients, timing).await?;
             let by = format!("{attack:?}").to_lowercase();
-            rows.extend(compared(before, row, after, |share| Against::Attack { by, acts, share }));
+            rows.extend(compared(before, row, after, |share| Baseline::Attack { by, acts, share }));
         } else if options.restriction_cost {
             let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
             let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
@@ -287,7 +287,7 @@ async fn measure(
             let row = bench.row(work, clients, timing).await?;
             bench.operator.unrestrict(Caller::Client.into()).await?;
             let after = bench.row(work, clients, timing).await?;
-            rows.extend(compared(before, row, after, |share| Against::Unrestricted { share }));
+            rows.extend(compared(before, row, after, |share| Baseline::Unrestricted { share }));
         } else {
             rows.push(bench.row(work, clients, timing).await?);
         }
@@ -302,7 +302,7 @@ async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
 }
 
 /// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
-fn compared(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Against) -> [Row; 3] {
+fn compared(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Baseline) -> [Row; 3] {
     row.against = Some(against(row.ops_s / ((before.ops_s + after.ops_s) / 2.0)));
     [before, row, after]
 }

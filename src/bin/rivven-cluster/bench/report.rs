@@ -37,13 +37,13 @@ pub struct Row {
     pub offered_ops_s: Option<u32>,
     /// Kind of the rows before and after this one, if it is compared with them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub against: Option<Against>,
+    pub against: Option<Baseline>,
 }
 
 /// Condition with which a row is compared. The rows before and after it were measured under this condition.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Against {
+pub enum Baseline {
     /// The same cluster without the attack.
     Attack {
         by: String,
@@ -121,19 +121,19 @@ impl fmt::Display for Report {
             }
             match &row.against {
                 None => {}
-                Some(Against::Attack { by, acts, share }) => writeln!(
+                Some(Baseline::Attack { by, acts, share }) => writeln!(
                     f,
                     "  under attack ({by}, {acts} actions): {:.0} % of the baseline throughput",
                     share * 100.0
                 )?,
-                Some(Against::Unrestricted { share }) => {
+                Some(Baseline::Unrestricted { share }) => {
                     writeln!(
                         f,
                         "  restricted: {:.1} % of the throughput without restrictions",
                         share * 100.0
                     )?;
                 }
-                Some(Against::Unrecorded { share }) => {
+                Some(Baseline::Unrecorded { share }) => {
                     writeln!(f, "  recorded: {:.1} % of the throughput without a recorder", share * 100.0)?;
                 }
             }

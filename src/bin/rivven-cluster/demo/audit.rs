@@ -101,6 +101,6 @@ async fn read_log(operator: &Client, name: &PeerName) -> Result<Vec<Entry>, Fail
     }
 }
 
-fn lost(what: &str) -> Failure {
+pub(super) fn lost(what: &str) -> Failure {
     Failure(format!("demo: FAILED: {what}"))
 }

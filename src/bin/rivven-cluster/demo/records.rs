@@ -19,6 +19,7 @@ use rivven_cluster::quic::{
 use rivven_cluster::rng::Stream;
 use tokio::task::JoinSet;
 
+use super::audit::lost;
 use super::{CLIENT_TIMEOUT, say, within, within_time};
 use crate::cluster::Cluster;
 use crate::output::Failure;
@@ -52,7 +53,7 @@ pub struct Audited {
 
 /// Answers that the callers received.
 #[derive(Default)]
-struct Told {
+struct ProduceResults {
     /// Partition, caller, number and offset of each acknowledged record, in the order of each caller.
     acknowledged: Vec<(u32, u64, u64, Offset)>,
     unknown: Vec<u64>,
@@ -81,7 +82,7 @@ pub async fn play(
     partitions.create_topic(NewTopic::new(TOPIC, PARTITIONS)).await?;
     let partitions = Arc::new(partitions);
     let producer = Arc::new(Producer::new(partitions.clone(), TOPIC, ProducerSettings::default()));
-    let (next, outcomes) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Told::default())));
+    let (next, outcomes) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(ProduceResults::default())));
     let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
     for caller in 0..CALLERS {
         let (next, outcomes, bar) = (next.clone(), outcomes.clone(), bar.clone());
@@ -94,7 +95,7 @@ pub async fn play(
         }
         let leader = partitions.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
         let victim = leader.ok().filter(|_| round == 0).unwrap_or_else(|| choices.between(1, 4));
-        strike(cluster, victim, round > 0 && choices.chance(1, 2), bar).await?;
+        inject_fault(cluster, victim, round > 0 && choices.chance(1, 2), bar).await?;
         let back = are_in_sync(&partitions);
         within_time(PATIENCE, "a node to be in sync again", back).await?;
     }
@@ -111,7 +112,7 @@ pub async fn play(
 }
 
 /// Kills and restarts a node, or pauses it until other nodes lead its partitions.
-async fn strike(
+async fn inject_fault(
     cluster: &mut Cluster,
     victim: u64,
     stands_still: bool,
@@ -132,14 +133,14 @@ async fn strike(
 
 /// Waits until all nodes are active, and every replica is in sync.
 async fn are_in_sync(partitions: &PartitionManager) {
-    let is_so = |metadata: &Metadata| {
+    let is_in_sync = |metadata: &Metadata| {
         let is_whole = |(_, record): (_, &Partition)| record.in_sync.len() == record.replicas.len();
         metadata.nodes().all(|(_, record)| record.state == NodeState::Active)
             && metadata.all_partitions().all(is_whole)
     };
     // The cluster needs some time to detect the latest failure.
     tokio::time::sleep(NOTICED).await;
-    while !partitions.with_metadata(is_so) {
+    while !partitions.with_metadata(is_in_sync) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -150,7 +151,7 @@ async fn produce(
     caller: u64,
     plan: Plan,
     next: Arc<AtomicU64>,
-    outcomes: Arc<Mutex<Told>>,
+    outcomes: Arc<Mutex<ProduceResults>>,
     bar: ProgressBar,
 ) -> Result<(), Failure> {
     let partition = u32::try_from(caller % u64::from(PARTITIONS))?;
@@ -185,7 +186,7 @@ async fn audit(
     cluster: &Cluster,
     client: &Client,
     partitions: &PartitionManager,
-    outcomes: Told,
+    outcomes: ProduceResults,
 ) -> Result<Audited, Failure> {
     let mut found = BTreeMap::new();
     for number in 0..PARTITIONS {
@@ -256,8 +257,4 @@ async fn read(
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
-}
-
-fn lost(what: &str) -> Failure {
-    Failure(format!("demo: FAILED: {what}"))
 }

@@ -94,7 +94,7 @@ pub struct LockOptions {
     #[arg(long, conflicts_with_all = ["shared", "command"])]
     show: bool,
     #[command(flatten)]
-    terms: Terms,
+    terms: LeaseOptions,
     /// Command to run, with its arguments.
     #[arg(last = true, required_unless_present = "show")]
     command: Vec<OsString>,
@@ -117,7 +117,7 @@ pub struct ElectOptions {
     #[arg(long, conflicts_with_all = ["value", "command"])]
     show: bool,
     #[command(flatten)]
-    terms: Terms,
+    terms: LeaseOptions,
     /// Command to run, with its arguments.
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -125,7 +125,7 @@ pub struct ElectOptions {
 
 /// Options foreverything that is held under a lease.
 #[derive(clap::Args)]
-struct Terms {
+struct LeaseOptions {
     /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
     #[arg(long, default_value = "10s", value_parser = lifetime, value_name = "TIME")]
     ttl: Duration,
@@ -146,7 +146,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "use a time from `1s` to `24h`".to_owned())
 }
 
-impl Terms {
+impl LeaseOptions {
     /// Prints an event as JSON, if that is wanted. The standard output belongs to the command, if there is one.
     fn report(&self, command: &[OsString], event: &Value) {
         match (self.json, command) {
@@ -158,26 +158,26 @@ impl Terms {
 }
 
 /// What this process waits for.
-enum Wish {
+enum LockKind {
     Lock,
     SharedLock,
     /// To be the leader, with a value for others.
     Leadership(Bytes),
 }
 
-impl Wish {
+impl LockKind {
     fn queue(&self) -> Queue {
         match self {
-            Wish::Lock | Wish::SharedLock => Queue::Lock,
-            Wish::Leadership(_) => Queue::Election,
+            LockKind::Lock | LockKind::SharedLock => Queue::Lock,
+            LockKind::Leadership(_) => Queue::Election,
         }
     }
 
     async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
-            Wish::Lock => lease.lock(name).await,
-            Wish::SharedLock => lease.lock_shared(name).await,
-            Wish::Leadership(value) => lease.elect(name, value.clone()).await,
+            LockKind::Lock => lease.lock(name).await,
+            LockKind::SharedLock => lease.lock_shared(name).await,
+            LockKind::Leadership(value) => lease.elect(name, value.clone()).await,
         }
     }
 }
@@ -187,7 +187,7 @@ pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
     if *show {
         return place::show(access, name, terms.json).await;
     }
-    let wish = if *shared { Wish::SharedLock } else { Wish::Lock };
+    let wish = if *shared { LockKind::SharedLock } else { LockKind::Lock };
     Ok(exit(hold(access, name, &wish, terms, command).await))
 }
 
@@ -204,7 +204,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
             }
             None => settings(&access.config)?.1.advertise_address.to_string().into(),
         };
-        hold(access, name, &Wish::Leadership(value), terms, command).await
+        hold(access, name, &LockKind::Leadership(value), terms, command).await
     };
     Ok(exit(elected.await))
 }
@@ -239,20 +239,20 @@ async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failu
 async fn hold(
     access: &Access,
     name: &str,
-    wish: &Wish,
-    terms: &Terms,
+    wish: &LockKind,
+    terms: &LeaseOptions,
     command: &[OsString],
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&PASSED_ON)?;
     let client = access.client()?;
     let waited = Wait { client: &client, name, wish, terms, command }.turn(&mut signals).await?;
     let held = match waited {
-        Waited::Held(held) => held,
-        Waited::Signalled(signal) => {
+        WaitOutcome::Held(held) => held,
+        WaitOutcome::Signalled(signal) => {
             client.close();
             return Ok(exit_code_of_signal(signal.as_raw_value()));
         }
-        Waited::NotFree => {
+        WaitOutcome::NotFree => {
             client.close();
             eprintln!("error: {name:?} is not free; `lock {name:?} --show` lists its holders");
             return Ok(NOT_FREE);
@@ -299,7 +299,7 @@ async fn hold(
 }
 
 /// How a wait for a lock has ended.
-enum Waited {
+enum WaitOutcome {
     Held(Box<LockGuard>),
     Signalled(SignalKind),
     NotFree,
@@ -309,20 +309,20 @@ enum Waited {
 struct Wait<'a> {
     client: &'a Client,
     name: &'a str,
-    wish: &'a Wish,
-    terms: &'a Terms,
+    wish: &'a LockKind,
+    terms: &'a LeaseOptions,
     command: &'a [OsString],
 }
 
 impl Wait<'_> {
     /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
-    async fn turn(&self, signals: &mut Signals) -> Result<Waited, Failure> {
+    async fn turn(&self, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
         let gives_up = self.terms.wait.map(|wait| Instant::now() + wait);
         let (mut has_reached, mut is_away) = (false, false);
         loop {
             let opened = tokio::select! {
                 opened = self.client.lease(self.terms.ttl) => opened,
-                signal = signals.next() => return Ok(Waited::Signalled(signal)),
+                signal = signals.next() => return Ok(WaitOutcome::Signalled(signal)),
             };
             let failure = match opened {
                 Ok(lease) => {
@@ -346,7 +346,7 @@ impl Wait<'_> {
                 return Err(failure.into());
             }
             if gives_up.is_some_and(|until| until <= Instant::now()) {
-                return Ok(Waited::NotFree);
+                return Ok(WaitOutcome::NotFree);
             }
         }
     }
@@ -356,7 +356,7 @@ impl Wait<'_> {
         lease: Lease,
         gives_up: Option<Instant>,
         signals: &mut Signals,
-    ) -> Result<Waited, ClientError> {
+    ) -> Result<WaitOutcome, ClientError> {
         let patience = gives_up.map(|until| until.saturating_duration_since(Instant::now()));
         let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_timeout(patience));
         let entered = async {
@@ -367,12 +367,12 @@ impl Wait<'_> {
             held = entered => match held {
                 Ok(held) => {
                     describe(&lease, self.command).await;
-                    return Ok(Waited::Held(Box::new(held)));
+                    return Ok(WaitOutcome::Held(Box::new(held)));
                 }
-                Err(ClientError::NotFree) => Waited::NotFree,
+                Err(ClientError::NotFree) => WaitOutcome::NotFree,
                 Err(error) => return Err(error),
             },
-            signal = signals.next() => Waited::Signalled(signal),
+            signal = signals.next() => WaitOutcome::Signalled(signal),
         };
         // Without an answer in time, the place in the queue ends with the lease.
         let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.wish.queue().prefix(self.name))).await;

@@ -20,7 +20,7 @@ use crate::output::{Failure, print_json};
 
 /// A holder or waiter of a lock, as `--show` prints it.
 #[derive(Serialize)]
-struct Place {
+struct QueueEntry {
     holds: bool,
     shared: bool,
     token: u64,
@@ -29,8 +29,8 @@ struct Place {
     program: Option<String>,
 }
 
-impl From<LockPlace> for Place {
-    fn from(place: LockPlace) -> Place {
+impl From<LockPlace> for QueueEntry {
+    fn from(place: LockPlace) -> QueueEntry {
         let text = place.description.as_deref().map(String::from_utf8_lossy);
         let timed = text.as_deref().and_then(|text| text.split_once(' '));
         let timed = timed.filter(|(since, _)| OffsetDateTime::parse(since, &Rfc3339).is_ok());
@@ -38,7 +38,7 @@ impl From<LockPlace> for Place {
             (Some((since, program)), _) => (Some(since.to_owned()), Some(program.to_owned())),
             (None, text) => (None, text.as_deref().map(ToOwned::to_owned)),
         };
-        Place { holds: place.holds, shared: place.is_shared, token: place.token, since, program }
+        QueueEntry { holds: place.holds, shared: place.is_shared, token: place.token, since, program }
     }
 }
 
@@ -56,7 +56,7 @@ pub async fn describe(lease: &Lease, command: &[OsString]) {
 /// Prints the holders and waiters of a lock.
 pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
     let client = access.client()?;
-    let places: Vec<Place> = client.lock_places(name).await?.into_iter().map(Place::from).collect();
+    let places: Vec<QueueEntry> = client.lock_places(name).await?.into_iter().map(QueueEntry::from).collect();
     client.close();
     if json {
         print_json(&places)?;
@@ -69,9 +69,9 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
     }
     for place in places.iter().filter(|_| !json) {
         let state = match place {
-            Place { holds: true, shared: false, .. } => "held",
-            Place { holds: true, shared: true, .. } => "shared",
-            Place { holds: false, .. } => "waits",
+            QueueEntry { holds: true, shared: false, .. } => "held",
+            QueueEntry { holds: true, shared: true, .. } => "shared",
+            QueueEntry { holds: false, .. } => "waits",
         };
         let program = place.program.as_deref().unwrap_or("(the client has set no description)");
         match &place.since {

@@ -37,7 +37,7 @@ enum Action {
     /// Show the owner, the committed position and the lag of each partition.
     Describe {
         #[command(flatten)]
-        named: Named,
+        named: GroupSelector,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -45,7 +45,7 @@ enum Action {
     /// Set the committed positions, even while members run. Creates the group if it does not exist.
     Reset {
         #[command(flatten)]
-        named: Named,
+        named: GroupSelector,
         /// New position: `earliest`, `latest` or an offset.
         #[arg(long, value_parser = start_at)]
         to: StartAt,
@@ -54,11 +54,11 @@ enum Action {
         partition: Option<u32>,
     },
     /// Delete the positions of a group that has no members.
-    Delete(Named),
+    Delete(GroupSelector),
 }
 
 #[derive(clap::Args)]
-struct Named {
+struct GroupSelector {
     #[command(flatten)]
     access: Access,
     /// Name of the group.
@@ -67,7 +67,7 @@ struct Named {
     topic: String,
 }
 
-impl Named {
+impl GroupSelector {
     fn positions(&self, partitions: &Arc<PartitionManager>) -> GroupPositions {
         GroupPositions::new(partitions.clone(), &self.group, &self.topic)
     }
@@ -155,7 +155,11 @@ pub(super) async fn rows(
     Ok((members, rows))
 }
 
-async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool) -> Result<(), Failure> {
+async fn describe(
+    partitions: &Arc<PartitionManager>,
+    named: &GroupSelector,
+    json: bool,
+) -> Result<(), Failure> {
     let (members, rows) = rows(partitions, &named.group, &named.topic).await?;
     if rows.is_empty() {
         return Err(named.unknown());
@@ -178,7 +182,7 @@ async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool)
 
 async fn reset(
     partitions: &Arc<PartitionManager>,
-    named: &Named,
+    named: &GroupSelector,
     to: StartAt,
     only: Option<u32>,
 ) -> Result<(), Failure> {
@@ -197,7 +201,7 @@ async fn reset(
     Ok(())
 }
 
-async fn delete(positions: &GroupPositions, named: &Named) -> Result<(), Failure> {
+async fn delete(positions: &GroupPositions, named: &GroupSelector) -> Result<(), Failure> {
     if let Some(member) = positions.members().await?.first() {
         return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
     }

@@ -24,7 +24,7 @@ const QUIET: Duration = Duration::from_secs(5);
 
 /// Acknowledgement after which a line counts as written.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Until {
+enum AckLevel {
     /// Do not wait for an acknowledgment.
     None,
     /// Wait until the leader has synced the record.
@@ -56,7 +56,7 @@ pub struct ProduceOptions {
     base64: bool,
     /// Acknowledgment after which a record counts as written.
     #[arg(long, value_enum, default_value = "all")]
-    acks: Until,
+    acks: AckLevel,
     /// Timeout for each line, in seconds, at most 60 [default: no limit].
     #[arg(long, value_parser = crate::values::seconds::<u64, 1, 60>)]
     timeout_s: Option<u64>,
@@ -86,9 +86,9 @@ fn separator(text: &str) -> Result<String, String> {
 impl ProduceOptions {
     fn settings(&self) -> ProducerSettings {
         let acks = match self.acks {
-            Until::None => Acks::None,
-            Until::Leader => Acks::Leader,
-            Until::All => Acks::All,
+            AckLevel::None => Acks::None,
+            AckLevel::Leader => Acks::Leader,
+            AckLevel::All => Acks::All,
         };
         let default = ProducerSettings { acks, ..ProducerSettings::default() };
         match self.timeout_s {

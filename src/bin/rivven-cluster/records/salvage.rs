@@ -9,7 +9,7 @@ use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::print_exactly;
-use crate::offline::Place;
+use crate::offline::DataDirOptions;
 use crate::output::Failure;
 
 /// Approximate number of bytes of records per read.
@@ -22,7 +22,7 @@ const READ_BYTES: usize = 1024 * 1024;
 #[derive(clap::Args)]
 pub struct SalvageOptions {
     #[command(flatten)]
-    place: Place,
+    place: DataDirOptions,
     /// Read the quarantined files `damaged.NUMBER.*` [default: the latest quarantine, or else the live files].
     #[arg(long, value_name = "NUMBER")]
     damaged: Option<u64>,

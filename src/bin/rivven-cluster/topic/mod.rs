@@ -51,7 +51,7 @@ enum Action {
         #[arg(long)]
         unclean: bool,
         #[command(flatten)]
-        keep: Keep,
+        keep: RetentionOptions,
     },
     /// Change the minimum ISR size or the retention. Other settings are kept.
     Configure {
@@ -63,7 +63,7 @@ enum Action {
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         min_in_sync: Option<u16>,
         #[command(flatten)]
-        keep: Keep,
+        keep: RetentionOptions,
         /// Remove the retention limits, and keep all records.
         #[arg(long, conflicts_with_all = ["keep_bytes", "keep_seconds"])]
         keep_all: bool,
@@ -125,7 +125,7 @@ enum Action {
 
 /// Retention of each partition. By default all records are kept.
 #[derive(clap::Args)]
-struct Keep {
+struct RetentionOptions {
     /// Retention by size for each partition, such as `500MB` or `2GiB`. Records stay for at least 90 seconds.
     #[arg(long, visible_alias = "retention-bytes", value_parser = crate::values::size)]
     keep_bytes: Option<u64>,

@@ -31,7 +31,7 @@ const OPERATIONS: [Operation; 6] = [
 ];
 
 /// A gate, and what is known of it without looking into it.
-struct Stand {
+struct Fixture {
     gate: Gate,
     in_flight: Option<WriteId>,
     /// Every `Ready`, by its number from 1: in which batch it is, if it must be synced.
@@ -45,9 +45,9 @@ struct Stand {
     released: usize,
 }
 
-impl Stand {
-    fn new() -> Stand {
-        Stand {
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture {
             gate: Gate::start(BootId::new(1)),
             in_flight: None,
             readies: Vec::new(),
@@ -129,7 +129,7 @@ fn gate_releases_no_message_early_and_all_eventually_in_any_event_order() {
     let choices = OPERATIONS.len();
     let sequences = choices.pow(LENGTH);
     for sequence in 0..sequences {
-        let mut stand = Stand::new();
+        let mut stand = Fixture::new();
         let mut rest = sequence;
         for _ in 0..LENGTH {
             stand.operate(OPERATIONS[rest % choices]);

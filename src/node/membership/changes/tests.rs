@@ -6,16 +6,9 @@ use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, Token};
 use crate::base::machine::Machine as _;
 use crate::formation::Refusal;
-use crate::node::tests::{hear, id, leader, messages, settle, told_by_2};
+use crate::node::tests::{catch_up, hear, id, leader, messages, settle, told_by_2};
 use crate::node::{CallId, Input, Life, Node};
 use crate::raft::Body;
-
-/// Node 2 has everything that the leader has.
-fn catch_up(node: &mut Node<KeyValue>) {
-    let last = node.indexes().unwrap().last;
-    hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
-    settle(node);
-}
 
 fn listing(number: u64, token: u64) -> Listing {
     Listing { address: format!("node{number}:9093").parse().unwrap(), token: Token::new(token), votes: true }

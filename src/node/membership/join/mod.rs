@@ -79,7 +79,7 @@ pub(in crate::node) enum JoinStep {
 }
 
 /// Whether the binary of a joining node is compatible with the cluster's state machine, or `None` if that is unknown.
-type Objection = Option<Result<(), OtherRules>>;
+type Compatibility = Option<Result<(), OtherRules>>;
 
 impl JoinState {
     /// Checks that this node accepts a first snapshot at `index` from `node`.
@@ -320,7 +320,7 @@ pub(in crate::node) fn next_join_step(
     from: NodeId,
     listing: &Listing,
     life: Life,
-    objection: Objection,
+    objection: Compatibility,
 ) -> JoinStep {
     let Some(raft) = cx.raft.as_ref().filter(|_| cx.has_applied_decisions()) else {
         return JoinStep::Nothing;

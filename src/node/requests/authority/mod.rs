@@ -4,7 +4,7 @@
 
 use crate::application::access::{Denial, Sender};
 use crate::base::id::NodeId;
-use crate::cluster_state::enrollment::{Change, Order};
+use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::cluster_state::session::{LEASES, Proposal};
 use crate::node::context::Context;
 use crate::node::extension::{NodeRequest, StateMessage};
@@ -72,15 +72,16 @@ impl Rank {
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) => Rank::Member,
             NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
             NodeRequest::Enroll(order) => match order {
-                Order::Admit(_)
-                | Order::AdmitProved(..)
-                | Order::Uncertified
-                | Order::Preview(_)
-                | Order::Change(Change::Certify(..)) => Rank::Member,
-                Order::Tokens | Order::Change(Change::Create { .. } | Change::Revoke(_)) => Rank::Operator,
-                Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..)) => {
-                    Rank::Internal
-                }
+                EnrollmentRequest::Admit(_)
+                | EnrollmentRequest::AdmitProved(..)
+                | EnrollmentRequest::Uncertified
+                | EnrollmentRequest::Preview(_)
+                | EnrollmentRequest::Change(Change::Certify(..)) => Rank::Member,
+                EnrollmentRequest::Tokens
+                | EnrollmentRequest::Change(Change::Create { .. } | Change::Revoke(_)) => Rank::Operator,
+                EnrollmentRequest::Change(
+                    Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..),
+                ) => Rank::Internal,
             },
             NodeRequest::RoomIsBack
             | NodeRequest::Executed { .. }

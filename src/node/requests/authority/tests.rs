@@ -12,7 +12,7 @@ use crate::application::kv::{self, KeyValue};
 use crate::base::id::{
     BootId, LogIndex, NodeEpoch, Offset, PartitionEpoch, PartitionId, Term, Token, TopicId,
 };
-use crate::cluster_state::enrollment::Newcomer;
+use crate::cluster_state::enrollment::JoiningNode;
 use crate::cluster_state::session::Ticket;
 use crate::node::exported::{ExportRequest, ExportResult};
 use crate::node::tests::cluster::{Cluster, id, name};
@@ -200,14 +200,14 @@ fn questions(fixture: &Fixture) -> Rows {
 #[rustfmt::skip]
 fn extensions() -> Rows {
     let (index, node, sender) = (LogIndex::default(), id(STRANGER), callers()[6]);
-    let newcomer = || Newcomer { token: [1; 32], key: [2; 32], address: name(STRANGER), replaces: None };
+    let newcomer = || JoiningNode { token: [1; 32], key: [2; 32], address: name(STRANGER), replaces: None };
     let unrestrict = access::Change::Unrestrict("other.client".parse().unwrap());
     let requests = kinds! { NodeRequest, Request::from;
         NodeRequest::Machine => NodeRequest::Machine, CLIENTS;
         NodeRequest::Applied(_) => NodeRequest::Applied(index), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
-        NodeRequest::Enroll(_) => NodeRequest::Enroll(Order::Tokens), OPERATORS;
+        NodeRequest::Enroll(_) => NodeRequest::Enroll(EnrollmentRequest::Tokens), OPERATORS;
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
         NodeRequest::ChangePolicy(_) => NodeRequest::ChangePolicy(unrestrict), OPERATORS;
@@ -223,19 +223,19 @@ fn extensions() -> Rows {
         NodeRequest::Sender(_) => NodeRequest::Sender(sender), INTERNAL;
         NodeRequest::Again(..) => NodeRequest::Again(index, sender), INTERNAL;
     };
-    let orders = kinds! { Order, |order| Request::from(NodeRequest::Enroll(order));
-        Order::Admit(_) => Order::Admit(newcomer()), MEMBERS;
-        Order::AdmitProved(..) => Order::AdmitProved(newcomer(), vec![0; 64]), MEMBERS;
-        Order::Uncertified => Order::Uncertified, MEMBERS;
-        Order::Preview(_) => Order::Preview(newcomer()), MEMBERS;
-        Order::Tokens => Order::Tokens, OPERATORS;
-        Order::Change(Change::Certify(..)) => Order::Change(Change::Certify(node, vec![1])), MEMBERS;
-        Order::Change(Change::Create { .. }) => Order::Change(Change::Create { key: [3; 32], authority: [0; 20], uses: 1, lifetime: SECOND }), OPERATORS;
-        Order::Change(Change::Revoke(_)) => Order::Change(Change::Revoke("0".to_owned())), OPERATORS;
-        Order::Change(Change::Admit(..)) => Order::Change(Change::Admit(node, newcomer())), INTERNAL;
-        Order::Change(Change::Amend(..)) => Order::Change(Change::Amend(node, newcomer())), INTERNAL;
-        Order::Change(Change::Close(_)) => Order::Change(Change::Close(node)), INTERNAL;
-        Order::Change(Change::Tick) => Order::Change(Change::Tick), INTERNAL;
+    let orders = kinds! { EnrollmentRequest, |order| Request::from(NodeRequest::Enroll(order));
+        EnrollmentRequest::Admit(_) => EnrollmentRequest::Admit(newcomer()), MEMBERS;
+        EnrollmentRequest::AdmitProved(..) => EnrollmentRequest::AdmitProved(newcomer(), vec![0; 64]), MEMBERS;
+        EnrollmentRequest::Uncertified => EnrollmentRequest::Uncertified, MEMBERS;
+        EnrollmentRequest::Preview(_) => EnrollmentRequest::Preview(newcomer()), MEMBERS;
+        EnrollmentRequest::Tokens => EnrollmentRequest::Tokens, OPERATORS;
+        EnrollmentRequest::Change(Change::Certify(..)) => EnrollmentRequest::Change(Change::Certify(node, vec![1])), MEMBERS;
+        EnrollmentRequest::Change(Change::Create { .. }) => EnrollmentRequest::Change(Change::Create { key: [3; 32], authority: [0; 20], uses: 1, lifetime: SECOND }), OPERATORS;
+        EnrollmentRequest::Change(Change::Revoke(_)) => EnrollmentRequest::Change(Change::Revoke("0".to_owned())), OPERATORS;
+        EnrollmentRequest::Change(Change::Admit(..)) => EnrollmentRequest::Change(Change::Admit(node, newcomer())), INTERNAL;
+        EnrollmentRequest::Change(Change::Amend(..)) => EnrollmentRequest::Change(Change::Amend(node, newcomer())), INTERNAL;
+        EnrollmentRequest::Change(Change::Close(_)) => EnrollmentRequest::Change(Change::Close(node)), INTERNAL;
+        EnrollmentRequest::Change(Change::Tick) => EnrollmentRequest::Change(Change::Tick), INTERNAL;
     };
     [requests, orders].concat()
 }

@@ -19,7 +19,7 @@ mod lease;
 use serde::{Deserialize, Serialize};
 
 use self::lease::{Lease, is_renewal_due, next_lease};
-use super::replies::Question;
+use super::replies::ReadRequest;
 use crate::base::id::{LogIndex, NodeId, RequestId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
@@ -38,7 +38,7 @@ const APPLY_PATIENCE_FACTOR: u32 = 4;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum Reader {
     /// A caller of this node.
-    Caller(RequestId, Question),
+    Caller(RequestId, ReadRequest),
     /// Another node.
     Node(NodeId, CallId),
 }
@@ -58,7 +58,7 @@ struct Round {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Confirmed {
     index: LogIndex,
-    reads: Vec<(RequestId, Question)>,
+    reads: Vec<(RequestId, ReadRequest)>,
     until: Instant,
 }
 
@@ -89,13 +89,13 @@ impl Reads {
     }
 
     /// Removes a caller's read from the counts, because it is answered or rejected.
-    fn release_quota(&mut self, question: &Question) {
+    fn release_quota(&mut self, question: &ReadRequest) {
         self.waiting -= 1;
         self.waiting_bytes -= question.length();
     }
 
     /// Queues a caller's read for the next round.
-    pub(in crate::node) fn queue(&mut self, id: RequestId, query: Question) {
+    pub(in crate::node) fn queue(&mut self, id: RequestId, query: ReadRequest) {
         self.waiting += 1;
         self.waiting_bytes += query.length();
         self.queued.push(Reader::Caller(id, query));
@@ -104,7 +104,7 @@ impl Reads {
     /// Queues a caller's request until this node has applied an index.
     pub(in crate::node) fn await_index(&mut self, cx: &mut Context, id: RequestId, index: LogIndex) {
         self.waiting += 1;
-        self.confirm(cx, vec![Reader::Caller(id, Question::Applied)], index);
+        self.confirm(cx, vec![Reader::Caller(id, ReadRequest::Applied)], index);
     }
 
     /// Queues another node's request for a read index, or drops it if too many wait.

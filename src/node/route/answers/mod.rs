@@ -8,13 +8,13 @@ use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::cluster_state::session::Proposal;
 use crate::node::background::Work;
-use crate::node::executor::Inquiry;
-use crate::node::executor::calls::Found;
-use crate::node::executor::host::Asked;
+use crate::node::executor::ReadOnlyCall;
+use crate::node::executor::calls::QueryOutcome;
+use crate::node::executor::host::ClientPayload;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::check_query;
-use crate::node::requests::replies::Question;
+use crate::node::requests::replies::ReadRequest;
 use crate::node::state::State;
 use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
 
@@ -24,7 +24,7 @@ const ANSWERS_AT_ONCE: usize = 64;
 const BYTES_AT_ONCE: usize = 64 * 1024;
 
 impl<S: StateMachine> Node<S> {
-    pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: Question) {
+    pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
         match self.admit_question(&query) {
             Ok(()) => self.state.reads.queue(id, query),
             Err(rejection) => self.cx.refuse_request(id, rejection),
@@ -32,7 +32,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Queues a request that this node can answer from its current state, or rejects it if too many wait.
-    pub(super) fn queue_question(&mut self, id: RequestId, question: Question) {
+    pub(super) fn queue_question(&mut self, id: RequestId, question: ReadRequest) {
         match self.admit_question(&question) {
             Ok(()) => self.cx.replies.push(id, question),
             Err(rejection) => self.cx.refuse_request(id, rejection),
@@ -41,19 +41,19 @@ impl<S: StateMachine> Node<S> {
 
     /// Answers a caller as soon as this node has applied an index.
     pub(in crate::node) fn await_index(&mut self, id: RequestId, index: LogIndex) {
-        match self.admit_question(&Question::Applied) {
+        match self.admit_question(&ReadRequest::Applied) {
             Ok(()) => self.state.reads.await_index(&mut self.cx, id, index),
             Err(rejection) => self.cx.refuse_request(id, rejection),
         }
     }
 
     /// Checks that this node can answer a request, and that not too many wait.
-    fn admit_question(&self, question: &Question) -> Result<(), Rejection> {
-        if self.cx.raft.is_none() && !matches!(question, Question::Status) {
+    fn admit_question(&self, question: &ReadRequest) -> Result<(), Rejection> {
+        if self.cx.raft.is_none() && !matches!(question, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
         let State { reads, metadata_cache, executor, fetch, .. } = &self.state;
-        if fetch.progress().is_some() && matches!(question, Question::State(..)) {
+        if fetch.progress().is_some() && matches!(question, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
         let (inquiries, bytes) = executor.waiting();
@@ -86,26 +86,26 @@ impl<S: StateMachine> Node<S> {
         }
         let Some((id, question)) = self.cx.replies.take() else { return false };
         let reply = match question {
-            Question::State(query) => {
-                self.inquire(id, Inquiry::Query(query));
+            ReadRequest::State(query) => {
+                self.inquire(id, ReadOnlyCall::Query(query));
                 return true;
             }
-            Question::Policy => Reply::Answer {
+            ReadRequest::Policy => Reply::Answer {
                 applied: self.cx.applied,
                 answer: extension::encode(self.cx.cluster_state.policy()),
             },
-            Question::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
-            Question::Metadata => {
+            ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
+            ReadRequest::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
                 let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
                     return true;
                 };
                 Reply::Metadata { applied: self.cx.applied, state }
             }
-            Question::News { after } => self.state.watchers.news(&mut self.cx, after),
-            Question::Status => Reply::Status(Box::new(self.status())),
-            Question::Entries { from, limit } => self.entries(from, limit),
-            Question::Answered(reply) => *reply,
+            ReadRequest::News { after } => self.state.watchers.news(&mut self.cx, after),
+            ReadRequest::Status => Reply::Status(Box::new(self.status())),
+            ReadRequest::Entries { from, limit } => self.entries(from, limit),
+            ReadRequest::Answered(reply) => *reply,
         };
         self.send_answer(id, reply);
         true
@@ -123,27 +123,27 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Checks an inquiry that is about to run on the applied state. Returns `false` if it was rejected.
-    pub(super) fn permit_inquiry(&mut self, id: RequestId, inquiry: &Inquiry) -> bool {
-        let Inquiry::Query(query) = inquiry else { return true };
+    pub(super) fn permit_inquiry(&mut self, id: RequestId, inquiry: &ReadOnlyCall) -> bool {
+        let ReadOnlyCall::Query(query) = inquiry else { return true };
         let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
-            self.host.authorize(permissions, Asked::Query(query))
+            self.host.authorize(permissions, ClientPayload::Query(query))
         };
         let checked = check_query(&self.cx, &query.sender, &query.bytes, authorize);
         checked.map_err(|rejection| self.cx.refuse_request(id, rejection)).is_ok()
     }
 
     /// Answers an inquiry with the state machine, or with what the executor has found.
-    pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: Inquiry) {
+    pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: ReadOnlyCall) {
         let query = match inquiry {
-            Inquiry::Query(query) => query,
-            Inquiry::Grows(submitted) => return self.admit_unless_growing(id, submitted),
+            ReadOnlyCall::Query(query) => query,
+            ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
         let context = query.within(self.query_context());
         let reply = match self.host.query((id, &query), &context, self.state.control.has_helper) {
-            Found::Answer(answer) => Reply::Answer { applied: context.index, answer },
-            Found::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
-            Found::Later(frozen) => return self.begin_frozen_query(id, frozen),
-            Found::Panicked(reason) => self.reject_panicked(reason),
+            QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
+            QueryOutcome::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
+            QueryOutcome::Later(frozen) => return self.begin_frozen_query(id, frozen),
+            QueryOutcome::Panicked(reason) => self.reject_panicked(reason),
         };
         self.send_answer(id, reply);
     }
@@ -195,14 +195,14 @@ impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn abandon_answers(&mut self) {
         while let Some((id, question)) = self.cx.replies.take() {
             let reply = match question {
-                Question::Answered(reply) => *reply,
-                Question::State(..)
-                | Question::Applied
-                | Question::Policy
-                | Question::Metadata
-                | Question::News { .. }
-                | Question::Status
-                | Question::Entries { .. } => self.cx.reject(Rejection::Halted),
+                ReadRequest::Answered(reply) => *reply,
+                ReadRequest::State(..)
+                | ReadRequest::Applied
+                | ReadRequest::Policy
+                | ReadRequest::Metadata
+                | ReadRequest::News { .. }
+                | ReadRequest::Status
+                | ReadRequest::Entries { .. } => self.cx.reject(Rejection::Halted),
             };
             self.cx.reply(id, reply);
         }

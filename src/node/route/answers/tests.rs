@@ -11,7 +11,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::requests::metadata_cache::PARTITIONS_AT_ONCE;
-use crate::node::requests::replies::{APPLIED_BYTES_MAX, Question};
+use crate::node::requests::replies::{APPLIED_BYTES_MAX, ReadRequest};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
 use crate::node::{Caller, Durable, Input, Limits, Message, Node, Output, Rejection, Reply, Request};
 use crate::partition::metadata::command::Registration;
@@ -211,7 +211,7 @@ fn large_metadata_is_encoded_in_a_background_job() {
     assert!(node.take_background_job().is_none());
     grow(&mut node, PARTITIONS_AT_ONCE + 1);
     let ask = |node: &mut Node<KeyValue>, number| {
-        node.cx.replies.push(RequestId::new(number), Question::Metadata);
+        node.cx.replies.push(RequestId::new(number), ReadRequest::Metadata);
         replies(settle(node))
     };
     assert_eq!(ask(&mut node, 10), []);

@@ -10,7 +10,7 @@ impl World {
     }
 
     /// The wall clock says the seconds since the world began, and 1000 more.
-    fn tell_wall(&mut self) {
+    fn update_wall_clocks(&mut self) {
         let wall = WallSeconds(1000).plus(self.now.saturating_since(Instant::ORIGIN));
         let now = self.now;
         self.hosts.values_mut().for_each(|host| host.replicas.note_wall_clock(now, wall));
@@ -19,10 +19,10 @@ impl World {
     /// So many seconds pass, in which the wall clock is told now and then.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds.div_ceil(10) {
-            self.tell_wall();
+            self.update_wall_clocks();
             self.sleep(1000 * seconds.min(10));
         }
-        self.tell_wall();
+        self.update_wall_clocks();
         self.sleep(1000);
     }
 
@@ -37,7 +37,7 @@ impl World {
 fn world(records: u64) -> World {
     let mut world = World::new(1, Settings::default());
     for _ in 0..records {
-        world.tell_wall();
+        world.update_wall_clocks();
         world.produce(1, 0, &["0123456789"]);
         world.sleep(1000);
     }
@@ -159,7 +159,7 @@ fn quarter_of_an_hour() -> World {
 }
 
 /// Sets the wall clock of node 1.
-fn mislead(world: &mut World, wall: u32) {
+fn set_wall_clock(world: &mut World, wall: u32) {
     let now = world.now;
     world.hosts.get_mut(&id(1)).unwrap().replicas.note_wall_clock(now, WallSeconds(wall));
     world.run();
@@ -171,7 +171,7 @@ fn clock_unset_at_startup_expires_nothing() {
     world.crash(1);
     world.run();
     world.restart(1);
-    mislead(&mut world, 0);
+    set_wall_clock(&mut world, 0);
     world.pass(100);
     world.elect(0, 1);
     world.pass(20);
@@ -182,7 +182,7 @@ fn clock_unset_at_startup_expires_nothing() {
 fn corrected_clock_jump_expires_nothing() {
     for wrong in [0, 500_000_000] {
         let mut world = quarter_of_an_hour();
-        mislead(&mut world, wrong);
+        set_wall_clock(&mut world, wrong);
         world.pass(20);
         assert_eq!(world.starts(), [0, 0, 0], "a clock at {wrong}");
     }
@@ -191,7 +191,7 @@ fn corrected_clock_jump_expires_nothing() {
 #[test]
 fn records_written_with_slow_clock_get_full_retention() {
     let mut world = quarter_of_an_hour();
-    mislead(&mut world, 0);
+    set_wall_clock(&mut world, 0);
     world.produce(1, 0, &["new"]);
     world.run();
     world.pass(700);

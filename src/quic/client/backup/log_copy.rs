@@ -39,7 +39,7 @@ pub(super) struct Replicas {
 }
 
 /// The result of a read.
-enum Found {
+enum ReadOutcome {
     /// At least one batch.
     Batches(Vec<Batch>),
     OutOfRange,
@@ -86,9 +86,9 @@ impl LogCopy {
             return self.align(replicas).await;
         };
         let mut batches = match replicas.read(left.start, replicas.bytes).await? {
-            Found::Batches(batches) => batches,
-            Found::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
-            Found::OutOfRange => {
+            ReadOutcome::Batches(batches) => batches,
+            ReadOutcome::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
+            ReadOutcome::OutOfRange => {
                 self.matches_in = None;
                 return Err("the leader does not have the records".to_owned());
             }
@@ -119,8 +119,9 @@ impl LogCopy {
         if let Some(end) = next {
             let is_last = |batch: &Batch| (batch.end(), Some(batch.epoch)) == (end, self.last);
             let found = replicas.read(Offset::new(end.value() - 1), 1).await?;
-            next = next
-                .filter(|_| matches!(found, Found::Batches(batches) if batches.first().is_some_and(is_last)));
+            next = next.filter(
+                |_| matches!(found, ReadOutcome::Batches(batches) if batches.first().is_some_and(is_last)),
+            );
         }
         (self.left, self.matches_in) = (Some(next.unwrap_or(log.start)..until), Some(replicas.epoch));
         if next.is_some() {
@@ -139,13 +140,13 @@ impl LogCopy {
         let (mut end, mut epoch) = (left.start.next(), replicas.epoch);
         while end < left.end.min(left.start.plus(PROBES_MAX)) {
             match replicas.read(end, 1).await? {
-                Found::Damaged => end = end.next(),
-                Found::Batches(batches) => {
+                ReadOutcome::Damaged => end = end.next(),
+                ReadOutcome::Batches(batches) => {
                     let sound = batches.first().filter(|batch| batch.first == end);
                     epoch = sound.ok_or("they were repaired just now")?.epoch;
                     break;
                 }
-                Found::OutOfRange => return Err("the leader does not have the records".to_owned()),
+                ReadOutcome::OutOfRange => return Err("the leader does not have the records".to_owned()),
             }
         }
         let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
@@ -167,20 +168,20 @@ impl Replicas {
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
-    async fn read(&self, from: Offset, bytes: u32) -> Result<Found, String> {
+    async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, String> {
         let found = self.read_at(&self.leader, from, bytes).await?;
         let mut failure = None;
-        for follower in self.followers.iter().filter(|_| matches!(found, Found::Damaged)) {
+        for follower in self.followers.iter().filter(|_| matches!(found, ReadOutcome::Damaged)) {
             match self.read_at(follower, from, bytes).await {
-                Ok(sound @ Found::Batches(_)) => return Ok(sound),
-                Ok(Found::Damaged | Found::OutOfRange) => {}
+                Ok(sound @ ReadOutcome::Batches(_)) => return Ok(sound),
+                Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}
                 Err(error) => failure = Some(error),
             }
         }
         failure.map_or(Ok(found), Err)
     }
 
-    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<Found, String> {
+    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, String> {
         let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.leader };
         match self.ask(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => {
@@ -189,11 +190,11 @@ impl Replicas {
             Ok(Answer::Consumed { mut batches, .. }) => {
                 batches
                     .truncate(batches.iter().take_while(|batch| records::is_sound(&batch.records)).count());
-                Ok(if batches.is_empty() { Found::Damaged } else { Found::Batches(batches) })
+                Ok(if batches.is_empty() { ReadOutcome::Damaged } else { ReadOutcome::Batches(batches) })
             }
             Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),
-            Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(Found::Damaged),
-            Err(PartitionRequestError::OutOfRange { .. }) => Ok(Found::OutOfRange),
+            Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(ReadOutcome::Damaged),
+            Err(PartitionRequestError::OutOfRange { .. }) => Ok(ReadOutcome::OutOfRange),
             Err(error) => Err(format!("{address}: {error}")),
         }
     }

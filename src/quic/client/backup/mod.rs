@@ -24,7 +24,7 @@ use super::{Client, Wire};
 use crate::base::id::PeerName;
 use crate::client::ClientError;
 use crate::driver::Owner;
-use crate::storage::backup::format::{Format, Piece, Writer};
+use crate::storage::backup::format::{BackupFrame, Format, Writer};
 use crate::storage::backup::{BackupError, BackupFile, Contents, OnGap, Report};
 
 /// Number of times that a backup to a file is begun if its source fails.
@@ -145,7 +145,7 @@ impl Client {
             records::copy(self, last, on_gap, &mut output).await?;
         let deleted = before.topics().filter(|(id, _)| !topics.contains(id));
         let deleted_topics = deleted.map(|(_, topic)| topic.spec.name.clone()).collect();
-        output.writer.put(&Piece::Copied(topics, gaps.clone()))?;
+        output.writer.put(&BackupFrame::Copied(topics, gaps.clone()))?;
         output.writer.end()?;
         output.flush().await?;
         let contents = Contents { owner, last, partitions, record_bytes: output.writer.record_bytes };

@@ -36,7 +36,7 @@ pub(super) struct Copied {
     pub(super) gaps: Vec<Gap>,
 }
 
-struct Copying<'a> {
+struct RecordCopier<'a> {
     client: &'a Client,
     on_gap: OnGap,
     metadata: Metadata,
@@ -65,10 +65,10 @@ pub(super) async fn copy(
     let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES.0, READ_BYTES.1);
     let (ready, running, stalled, deleted, gaps) = Default::default();
     let mut copying =
-        Copying { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
+        RecordCopier { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
     all.iter().for_each(|partition| copying.queue(LogCopy::new(*partition)));
     copying.run(output).await?;
-    let Copying { deleted, mut gaps, .. } = copying;
+    let RecordCopier { deleted, mut gaps, .. } = copying;
     topics.retain(|topic| !deleted.contains(topic));
     gaps.retain(|gap| topics.contains(&gap.partition.topic));
     let (kept, removed): (Vec<PartitionId>, Vec<PartitionId>) =
@@ -80,7 +80,7 @@ pub(super) async fn copy(
     Ok(Copied { topics, partitions, gaps })
 }
 
-impl Copying<'_> {
+impl RecordCopier<'_> {
     async fn run(&mut self, output: &mut Output) -> Result<(), OnlineBackupError> {
         let mut refreshes_at = Instant::now();
         loop {

@@ -15,7 +15,7 @@ use crate::node::extension::{self, NodeRequest};
 use crate::node::{Health, Rejection, Reply, Request};
 use crate::quic::Client;
 use crate::raft::{HardState, Snapshot};
-use crate::storage::backup::format::{Head, Piece};
+use crate::storage::backup::format::{BackupFrame, Head};
 
 /// Timeout of a short request, after which another node is tried.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -76,16 +76,16 @@ impl Export<'_> {
         let (snapshot, hard_state) =
             (Snapshot { at, membership, state: Bytes::new() }, HardState { term, vote: None, commit: last });
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
-        let (mut head, mut number) = (Some(Piece::Head(Box::new(head))), 0);
-        output.writer.put(&Piece::OfCluster)?;
+        let (mut head, mut number) = (Some(BackupFrame::Head(Box::new(head))), 0);
+        output.writer.put(&BackupFrame::OfCluster)?;
         let interrupted = |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
         while let Some(part) = self.read_part(&mut number).await.map_err(interrupted)? {
             let piece = match part {
-                StatePart::Snapshot(bytes) => Piece::Snapshot(bytes),
-                StatePart::Entries(entries) => Piece::Entries(entries),
+                StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
+                StatePart::Entries(entries) => BackupFrame::Entries(entries),
                 StatePart::Database(bytes) => {
                     head.take().iter().try_for_each(|head| output.writer.put(head))?;
-                    Piece::Database(bytes)
+                    BackupFrame::Database(bytes)
                 }
             };
             output.writer.put(&piece)?;

@@ -26,7 +26,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume};
 use crate::quic::Route;
-use crate::quic::client::leader_request::{Ended, LeaderRequest, Target};
+use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, Target};
 
 /// The requests in progress.
 #[derive(Default)]
@@ -34,10 +34,10 @@ pub(super) struct Fetcher {
     /// The request at the position.
     next: Option<LeaderRequest>,
     /// Consecutive ranges after it.
-    ahead: VecDeque<Ahead>,
+    ahead: VecDeque<Prefetch>,
 }
 
-struct Ahead {
+struct Prefetch {
     request: LeaderRequest,
     until: Offset,
     /// Its share of the manager's memory for reading ahead, in bytes.
@@ -78,7 +78,7 @@ impl Fetcher {
         id: Option<PartitionId>,
         question: Question,
         checked: Option<Offset>,
-    ) -> Result<Ended, Unanswered> {
+    ) -> Result<RequestOutcome, Unanswered> {
         if let Some(from) = checked
             && let Some(ended) = self.take_ahead(target, from).await?
         {
@@ -97,7 +97,11 @@ impl Fetcher {
     }
 
     /// Returns the answer that continues at `from`, unless nothing was read ahead or that has failed.
-    async fn take_ahead(&mut self, target: &Target, from: Offset) -> Result<Option<Ended>, Unanswered> {
+    async fn take_ahead(
+        &mut self,
+        target: &Target,
+        from: Offset,
+    ) -> Result<Option<RequestOutcome>, Unanswered> {
         while let Some(ahead) = self.ahead.front_mut() {
             wait(target, &mut ahead.request).await?;
             let Some(batches) = batches_of(&ahead.request) else { break };
@@ -150,7 +154,7 @@ impl Fetcher {
         {
             let until = from.plus(records).min(high_watermark);
             let request = begin(target, Some(route.partition), range(from, until, bytes));
-            self.ahead.push_back(Ahead { request, until, memory });
+            self.ahead.push_back(Prefetch { request, until, memory });
             (from, held) = (until, held + bytes);
         }
     }

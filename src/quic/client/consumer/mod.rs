@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::fetcher::Fetcher;
-use super::leader_request::{Ended, Target};
+use super::leader_request::{RequestOutcome, Target};
 use crate::application::state_machine::catch_panic;
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
@@ -309,7 +309,7 @@ impl Consumer {
         // A reader with a position recognizes another topic itself.
         let id = self.id.filter(|_| self.position().is_none());
         let checked = self.reader.offset().filter(|_| self.is_checked());
-        let Ended { route, cluster, result } =
+        let RequestOutcome { route, cluster, result } =
             self.fetcher.fetch(&self.target, id, question, checked).await?;
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),

@@ -17,7 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, Environment, TlsSettings, Use, check_chain, endpoint_config, in_tls, secrets, transport_config,
+    Endpoint, EndpointRole, Environment, TlsSettings, check_chain, endpoint_config, in_tls, secrets,
+    transport_config,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -94,7 +95,7 @@ impl Endpoint {
             Arc::new(QuicServerConfig::try_from(tls).ok()?),
             Arc::new(secrets(entropy).1),
         );
-        let mut transport = transport_config(&Use::Node);
+        let mut transport = transport_config(&EndpointRole::Node);
         transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
         Some(Arc::new(config))
@@ -103,7 +104,7 @@ impl Endpoint {
 
 /// The endpoint of a joining node.
 #[derive(Clone)]
-pub(in crate::quic) struct Applicant {
+pub(in crate::quic) struct JoinEndpoint {
     pub(in crate::quic) quinn: quinn::Endpoint,
     environment: Environment,
     token: JoinToken,
@@ -118,11 +119,11 @@ pub(in crate::quic) enum NotConnected {
     Failed(String),
 }
 
-impl Applicant {
-    pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<Applicant> {
+impl JoinEndpoint {
+    pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
         let config = endpoint_config(&secrets(environment.entropy).0, environment.entropy);
         let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
-        Ok(Applicant {
+        Ok(JoinEndpoint {
             quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
             environment,
             token,
@@ -168,7 +169,7 @@ impl Applicant {
         );
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config
-            .transport_config(Arc::new(transport_config(&Use::Client)))
+            .transport_config(Arc::new(transport_config(&EndpointRole::Client)))
             .initial_dst_cid_provider(Arc::new(move || id));
         Ok(config)
     }

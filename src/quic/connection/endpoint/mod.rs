@@ -40,7 +40,7 @@ use crate::quic::{Credentials, CredentialsError, Identity};
 
 /// Purpose of an endpoint.
 #[derive(Clone)]
-pub(in crate::quic) enum Use {
+pub(in crate::quic) enum EndpointRole {
     /// Dials nodes.
     Client,
     /// Dials nodes, and accepts connections from nodes and clients.
@@ -49,12 +49,12 @@ pub(in crate::quic) enum Use {
     Gossip(Arc<AtomicU64>),
 }
 
-impl Use {
+impl EndpointRole {
     /// Returns the ALPN protocol name, with its version. Both sides must use the same.
     fn protocol(&self) -> &'static [u8] {
         match self {
-            Use::Client | Use::Node => b"rivven-cluster/1",
-            Use::Gossip(_) => b"rivven-swim/1",
+            EndpointRole::Client | EndpointRole::Node => b"rivven-cluster/1",
+            EndpointRole::Gossip(_) => b"rivven-swim/1",
         }
     }
 }
@@ -198,7 +198,7 @@ struct TlsSettings {
     crypto: Arc<CryptoProvider>,
     wall: Arc<dyn TimeProvider>,
     entropy: Seed,
-    purpose: Use,
+    purpose: EndpointRole,
     /// Number of times that the credentials were replaced.
     renewals: u64,
 }
@@ -248,13 +248,13 @@ impl Endpoint {
 }
 
 /// An endpoint whose credentials can be replaced. It holds a handle to the endpoint, but none to the socket.
-pub(in crate::quic) struct Renewable {
+pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
     tls_settings: TlsSettings,
 }
 
-impl Renewable {
+impl ReloadableEndpoint {
     pub(in crate::quic) fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -301,8 +301,8 @@ fn secrets(entropy: Seed) -> ([u8; 32], hkdf::Prk) {
 pub(in crate::quic) fn open(
     environment: &Environment,
     credentials: &Credentials,
-    purpose: &Use,
-) -> Result<(Endpoint, Renewable), EndpointError> {
+    purpose: &EndpointRole,
+) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
     let tls_settings = TlsSettings {
         crypto: Arc::clone(&environment.crypto),
         wall: Arc::clone(&environment.wall),
@@ -311,7 +311,7 @@ pub(in crate::quic) fn open(
         renewals: 0,
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
-    if !matches!(purpose, Use::Gossip(_)) {
+    if !matches!(purpose, EndpointRole::Gossip(_)) {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
     let server = server_config(&tls_settings, credentials)?;
@@ -325,12 +325,12 @@ pub(in crate::quic) fn open(
     let endpoint = Endpoint { quinn, client, names, source, trust };
     let identity = credentials.identity().clone();
     export_expiry(purpose, credentials);
-    Ok((endpoint.clone(), Renewable { endpoint, identity, tls_settings }))
+    Ok((endpoint.clone(), ReloadableEndpoint { endpoint, identity, tls_settings }))
 }
 
 /// Shows in the metrics how long a node can use its certificate.
-fn export_expiry(purpose: &Use, credentials: &Credentials) {
-    if let (Use::Node, Some(expires)) = (purpose, credentials.expires()) {
+fn export_expiry(purpose: &EndpointRole, credentials: &Credentials) {
+    if let (EndpointRole::Node, Some(expires)) = (purpose, credentials.expires()) {
         // Exact until the year 2106.
         let expires = f64::from(saturating_u32(expires));
         metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
@@ -417,7 +417,7 @@ fn server_config(
     credentials: &Credentials,
 ) -> Result<Option<quinn::ServerConfig>, CredentialsError> {
     let TlsSettings { crypto, wall, entropy, purpose, .. } = tls_settings;
-    if matches!(purpose, Use::Client) {
+    if matches!(purpose, EndpointRole::Client) {
         return Ok(None);
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(crypto))
@@ -431,7 +431,7 @@ fn server_config(
         .map_err(in_tls)?;
     tls.alpn_protocols = vec![purpose.protocol().to_vec()];
     tls.send_tls13_tickets = 0;
-    if let Use::Gossip(resumed) = purpose {
+    if let EndpointRole::Gossip(resumed) = purpose {
         let (kept, resumed) = (ServerSessionMemoryCache::new(SESSIONS_MAX), Arc::clone(resumed));
         tls.session_storage = Arc::new(Sessions { kept, resumed });
         tls.send_tls13_tickets = TICKETS;
@@ -439,7 +439,7 @@ fn server_config(
     let crypto = QuicServerConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(*entropy).1));
     let mut transport = transport_config(purpose);
-    if matches!(purpose, Use::Node) {
+    if matches!(purpose, EndpointRole::Node) {
         transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
     }
     config.transport_config(Arc::new(transport)).migration(false);
@@ -462,8 +462,8 @@ fn client_config(
         .map_err(in_tls)?;
     tls.alpn_protocols = vec![purpose.protocol().to_vec()];
     tls.resumption = match purpose {
-        Use::Client | Use::Node => rustls::client::Resumption::disabled(),
-        Use::Gossip(_) => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
+        EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
+        EndpointRole::Gossip(_) => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
     };
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
@@ -473,7 +473,7 @@ fn client_config(
     Ok(config)
 }
 
-fn transport_config(purpose: &Use) -> quinn::TransportConfig {
+fn transport_config(purpose: &EndpointRole) -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(ACK_THRESHOLD);
@@ -493,7 +493,7 @@ fn transport_config(purpose: &Use) -> quinn::TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(LANES))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .datagram_receive_buffer_size(None);
-    if matches!(purpose, Use::Gossip(_)) {
+    if matches!(purpose, EndpointRole::Gossip(_)) {
         config
             .max_idle_timeout(Some(quinn::IdleTimeout::try_from(GOSSIP_IDLE).expect("half a minute fits")))
             .keep_alive_interval(None)
@@ -599,7 +599,7 @@ mod tests {
             let caller = Caller::Node(NodeId::new(id).unwrap());
             let credentials = authority.issue(Identity { caller, cluster: "demo".parse().unwrap() }).unwrap();
             let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
-            open(&environment, &credentials, &Use::Node).unwrap().0
+            open(&environment, &credentials, &EndpointRole::Node).unwrap().0
         };
         let (server, client) = (endpoint(1), endpoint(2));
         let address = server.local_addr().unwrap();

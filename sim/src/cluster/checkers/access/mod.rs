@@ -17,7 +17,7 @@ use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Partitio
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{Proposal, caller_in, command_in};
 
-use self::model::{Model, Need, needs_of_command, needs_of_query};
+use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::questions;
 use crate::cluster::workload::tenants::{PROGRAMS, TOPIC};
@@ -36,7 +36,7 @@ pub struct Permissions {
     /// Callers of the other committed entries of tenants.
     callers: BTreeMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
-    claims: BTreeMap<LogIndex, Vec<Asked>>,
+    claims: BTreeMap<LogIndex, Vec<PendingRequest>>,
     nodes: BTreeMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     is_blind: bool,
@@ -47,13 +47,13 @@ struct Process {
     sender: Option<Sender>,
     commit: LogIndex,
     removed: BTreeSet<NodeId>,
-    asked: BTreeMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, PendingRequest>,
 }
 
 #[derive(Clone, Debug)]
-struct Asked {
+struct PendingRequest {
     sender: Sender,
-    needs: Vec<Need>,
+    needs: Vec<RequiredPermission>,
     session: Option<LogIndex>,
     /// Whether it is a proposal, or a query of the state machine.
     is_in_order: bool,
@@ -90,7 +90,7 @@ impl Permissions {
     }
 
     /// Returns why a node that knows this commit index has to refuse a request.
-    fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[Need]) -> Option<String> {
+    fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
         let (mut model, settled) = self.model_at(commit.min(self.known));
         self.requested[settled..].iter().for_each(|change| model.widen(change));
         model.objection(sender, needs)
@@ -111,7 +111,7 @@ impl Permissions {
         if is_repeated || (sender.principal.name().is_none() && !is_removed) {
             return;
         }
-        let mut asked = Asked::of(sender, request);
+        let mut asked = PendingRequest::of(sender, request);
         let needs = if asked.is_in_order { &[][..] } else { &asked.needs };
         asked.objection = match is_removed {
             true => (*request != Request::Members).then(|| format!("{} is removed", sender.principal)),
@@ -192,7 +192,7 @@ impl Permissions {
         while let Some(first) = self.claims.first_entry().filter(|first| *first.key() <= self.known) {
             let (index, all) = first.remove_entry();
             let model = self.model_at(index).0;
-            for Asked { sender, needs, session, is_proposal, .. } in all {
+            for PendingRequest { sender, needs, session, is_proposal, .. } in all {
                 let owner = session.and_then(|session| self.owners.get(&session));
                 let other = owner
                     .or(self.callers.get(&index).filter(|_| is_proposal))
@@ -212,11 +212,11 @@ impl Permissions {
 }
 
 /// Tenants have their grants for all topics or for none, so one name stands for each.
-const READS: Need = (Access::Read, Resource::Topic, TOPIC);
-const WRITES: Need = (Access::Write, Resource::Topic, TOPIC);
+const READS: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
+const WRITES: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
 
-impl Asked {
-    fn of(sender: Sender, request: &Request) -> Asked {
+impl PendingRequest {
+    fn of(sender: Sender, request: &Request) -> PendingRequest {
         let is_write = |question: &Question| {
             matches!(question, Question::Delete(_))
                 || matches!(question.plain(), PartitionRequest::Produce(_))
@@ -241,7 +241,7 @@ impl Asked {
         } else {
             (Vec::new(), false)
         };
-        Asked { sender, needs, session, is_in_order, is_proposal, objection: None }
+        PendingRequest { sender, needs, session, is_in_order, is_proposal, objection: None }
     }
 }
 

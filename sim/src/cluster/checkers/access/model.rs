@@ -11,7 +11,7 @@ use rivven_cluster::wire::codec;
 use crate::cluster::workload::tenants::KEYS;
 
 /// A permission that a request needs.
-pub(super) type Need = (Access, Resource, &'static str);
+pub(super) type RequiredPermission = (Access, Resource, &'static str);
 
 /// The restrictions and revocations at one position of the log.
 #[derive(Clone, Debug, Default)]
@@ -42,13 +42,13 @@ impl Model {
     }
 
     /// Returns why a sender may not make a request with these needs.
-    pub(super) fn objection(&self, sender: &Sender, needs: &[Need]) -> Option<String> {
+    pub(super) fn objection(&self, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
         let own = [Some(Revocation::Name(sender.principal)), sender.certificate.map(Revocation::Certificate)];
         if let Some(revocation) = own.into_iter().flatten().find(|it| self.revoked.contains(it)) {
             return Some(format!("{revocation} is revoked"));
         }
         let grants = self.grants.get(&sender.principal)?;
-        let is_granted = |(access, resource, name): &Need| {
+        let is_granted = |(access, resource, name): &RequiredPermission| {
             let covers = |grant: &Grant| grant.access == Access::Write || *access == Access::Read;
             grants.iter().any(|it| covers(it) && it.resource == *resource && name.starts_with(&it.prefix))
         };
@@ -57,7 +57,7 @@ impl Model {
     }
 }
 
-fn touched(access: Access, range: &Range) -> impl Iterator<Item = Need> {
+fn touched(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
     // Only a range that begins among the system keys includes them.
     let is_system = !range.contains(b"") && !range.contains(b"r");
     let keys = KEYS.iter().filter(move |(key, resource, _)| {
@@ -66,7 +66,7 @@ fn touched(access: Access, range: &Range) -> impl Iterator<Item = Need> {
     keys.map(move |(_, resource, name)| (access, *resource, *name))
 }
 
-pub(super) fn needs_of_command(command: &[u8]) -> Vec<Need> {
+pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
     let mut ranges = Vec::new();
     match codec::decode(command) {
         Ok(Command::Get { key }) => ranges.push((Access::Read, Range::key(key))),
@@ -88,7 +88,7 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<Need> {
     ranges.iter().flat_map(|(access, range)| touched(*access, range)).collect()
 }
 
-pub(super) fn needs_of_query(query: &[u8]) -> Vec<Need> {
+pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
     const MARK_BYTES: usize = 16;
     let decoded =
         query.get(MARK_BYTES..).filter(|_| rivven_cluster::kv::looks_like_a_query(query)).map(codec::decode);

@@ -8,33 +8,33 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
 
-use super::{Records, Told, Verdict, violation, who_commits};
+use super::{ClientResponse, Records, Verdict, violation, who_commits};
 use crate::cluster::workload::formats::records_in;
 
-impl Told {
+impl ClientResponse {
     fn partition(&self) -> Option<PartitionId> {
         match self {
-            Told::Acknowledged { partition, .. }
-            | Told::Read { partition, .. }
-            | Told::Record { partition, .. }
-            | Told::Trimmed { partition, .. }
-            | Told::Diverged(partition)
-            | Told::Reordered(partition) => Some(*partition),
-            Told::Unwritten(_) => None,
+            ClientResponse::Acknowledged { partition, .. }
+            | ClientResponse::Read { partition, .. }
+            | ClientResponse::Record { partition, .. }
+            | ClientResponse::Trimmed { partition, .. }
+            | ClientResponse::Diverged(partition)
+            | ClientResponse::Reordered(partition) => Some(*partition),
+            ClientResponse::Unwritten(_) => None,
         }
     }
 }
 
 impl Records {
     /// Records an answer of `node`, which is checked when the node has returned all its outputs.
-    pub fn told(&mut self, node: u64, told: Told) {
+    pub fn record_response(&mut self, node: u64, told: ClientResponse) {
         self.told.push((node, told));
     }
 
     /// Checks an answer that arrived over the network. If no leader is known to have committed its records, it is
     /// checked again at the end of the run.
-    pub fn heard(&mut self, told: Told) {
-        if let Told::Unwritten(value) = told {
+    pub fn heard(&mut self, told: ClientResponse) {
+        if let ClientResponse::Unwritten(value) = told {
             self.unwritten.insert(value);
         } else if self.judge_told(0, &told).is_err() {
             self.unproved.push(told);
@@ -43,7 +43,7 @@ impl Records {
 
     /// Checks the answers of `node` since its last check.
     pub(super) fn judge_answers(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
-        let own: Vec<(u64, Told)> = self.told.extract_if(.., |(of, _)| *of == node).collect();
+        let own: Vec<(u64, ClientResponse)> = self.told.extract_if(.., |(of, _)| *of == node).collect();
         for (_, told) in own {
             match told.partition().filter(|id| metadata.partition(*id).is_some()) {
                 Some(id) if replicas.replica(id).is_some() => self.judge_told(node, &told)?,
@@ -79,39 +79,38 @@ impl Records {
         Ok(())
     }
 
-    pub(super) fn judge_told(&mut self, node: u64, told: &Told) -> Verdict {
+    pub(super) fn judge_told(&mut self, node: u64, told: &ClientResponse) -> Verdict {
         let Some(id) = told.partition().filter(|id| !self.given_up.contains(id)) else { return Ok(()) };
         let committed = self.committed.entry(id).or_default();
         match told {
-            Told::Unwritten(_) => Ok(()),
-            Told::Trimmed { start, .. } if self.trimmed.get(&id).is_some_and(|trimmed| start <= trimmed) => {
+            ClientResponse::Unwritten(_) => Ok(()),
+            ClientResponse::Trimmed { start, .. }
+                if self.trimmed.get(&id).is_some_and(|trimmed| start <= trimmed) =>
+            {
                 Ok(())
             }
-            Told::Trimmed { start, .. } => violation(format!(
+            ClientResponse::Trimmed { start, .. } => violation(format!(
                 "a consumer of {id} has skipped to {start}, but no node has deleted so much"
             )),
-            Told::Diverged(_) => {
+            ClientResponse::Diverged(_) => {
                 violation(format!("a consumer of {id} has found another log, although no record was lost"))
             }
-            Told::Reordered(_) => {
+            ClientResponse::Reordered(_) => {
                 violation(format!("records of one producer have changed their order in {id}"))
             }
-            Told::Acknowledged { first, stamp, .. } => {
-                self.acknowledged += 1;
-                match committed.batches.get(first) {
-                    Some((place, _)) if place.stamp == Some(*stamp) => Ok(()),
-                    found => violation(format!(
-                        "node {node} has acknowledged {stamp:?} at {first} of {id}, where {found:?} is committed"
-                    )),
-                }
-            }
-            Told::Record { offset, value, .. } => match self.committed_value(id, *offset) {
+            ClientResponse::Acknowledged { first, stamp, .. } => match committed.batches.get(first) {
+                Some((place, _)) if place.stamp == Some(*stamp) => Ok(()),
+                found => violation(format!(
+                    "node {node} has acknowledged {stamp:?} at {first} of {id}, where {found:?} is committed"
+                )),
+            },
+            ClientResponse::Record { offset, value, .. } => match self.committed_value(id, *offset) {
                 Some(committed) if committed == *value => Ok(()),
                 found => violation(format!(
                     "a client saw {value:?} at {offset} of {id}, where {found:?} is committed"
                 )),
             },
-            Told::Read { from, batches, .. } => {
+            ClientResponse::Read { from, batches, .. } => {
                 judge_row(id, *from, batches)?;
                 let is_committed = |batch: &&Batch| {
                     let written = self.written.get(&(id, batch.first, batch.epoch));
@@ -140,11 +139,6 @@ impl Records {
         let records = records_in(written, place.count)?;
         let at = usize::try_from(offset.value() - first.value()).ok()?;
         records.get(at).map(|record| record.value.clone())
-    }
-
-    /// Returns the number of acknowledged batches.
-    pub fn acknowledged(&self) -> u64 {
-        self.acknowledged
     }
 }
 

@@ -26,7 +26,7 @@ pub struct Restored {
 
 /// What was committed when a backup began.
 #[derive(Clone, Default)]
-pub(super) struct Owed {
+pub(super) struct CommittedAtStart {
     index: LogIndex,
     ends: BTreeMap<PartitionId, Offset>,
 }
@@ -34,8 +34,10 @@ pub(super) struct Owed {
 impl Records {
     /// Records that a backup begins while the log is committed up to `index`.
     pub fn backup_begins(&mut self, index: LogIndex) {
-        self.owed =
-            Owed { index, ends: self.committed.iter().map(|(id, committed)| (*id, committed.end)).collect() };
+        self.owed = CommittedAtStart {
+            index,
+            ends: self.committed.iter().map(|(id, committed)| (*id, committed.end)).collect(),
+        };
     }
 
     /// Checks the last backup. `newest` is the latest metadata of the cluster.

@@ -83,9 +83,9 @@ pub struct Records {
     /// Lowest `min_in_sync` that each partition ever had.
     minimum: BTreeMap<PartitionId, usize>,
     /// Answers to producers and consumers, from nodes that were not checked since.
-    told: Vec<(u64, Told)>,
+    told: Vec<(u64, ClientResponse)>,
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
-    unproved: Vec<Told>,
+    unproved: Vec<ClientResponse>,
     /// Values that producers have reported as not written.
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
@@ -95,9 +95,7 @@ pub struct Records {
     /// Target of each reassignment, as each node with a replica last knew it.
     placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
-    owed: backup::Owed,
-    /// Number of acknowledged batches.
-    acknowledged: u64,
+    owed: backup::CommittedAtStart,
 }
 
 /// What the checks of a replica depend on, apart from its log.
@@ -120,14 +118,14 @@ pub struct ReplicaState {
 struct Committed {
     end: Offset,
     /// Batches by their first offset, with the leader epoch in which each was committed.
-    batches: BTreeMap<Offset, (Place, LeaderEpoch)>,
+    batches: BTreeMap<Offset, (BatchMeta, LeaderEpoch)>,
     stamps: BTreeMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: BTreeMap<Bytes, Offset>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Place {
+struct BatchMeta {
     epoch: LeaderEpoch,
     count: u32,
     stamp: Option<Stamp>,
@@ -363,7 +361,7 @@ impl Records {
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let log = self.logs.get(&node).and_then(|logs| logs.get(id));
         let (has, start) = log.map(|log| (places(log), log.start())).unwrap_or_default();
-        let lacks = |(first, (place, since)): &(&Offset, &(Place, LeaderEpoch))| {
+        let lacks = |(first, (place, since)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             let is_kept = first.plus(place.count.into()) > start;
             *since < epoch && is_kept && has.get(first) != Some(place)
         };
@@ -433,7 +431,7 @@ impl Records {
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
-            let place = Place { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+            let place = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
             match committed.batches.get(&batch.first) {
                 Some((before, _)) if *before == place => {}
                 Some((before, _)) => {
@@ -549,7 +547,7 @@ impl Committed {
     /// is missing.
     fn keep_what_is_in(&mut self, log: &Log<()>) -> bool {
         let has = places(log);
-        let lacks = |(first, (place, _)): &(&Offset, &(Place, LeaderEpoch))| {
+        let lacks = |(first, (place, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             first.plus(place.count.into()) > log.start() && has.get(first) != Some(place)
         };
         let Some(end) = self.batches.iter().find(lacks).map(|(first, _)| *first) else { return true };
@@ -561,7 +559,7 @@ impl Committed {
     }
 
     /// Adds a committed batch. No batch of a producer may be committed twice.
-    fn add(&mut self, id: PartitionId, first: Offset, place: Place, epoch: LeaderEpoch) -> Verdict {
+    fn add(&mut self, id: PartitionId, first: Offset, place: BatchMeta, epoch: LeaderEpoch) -> Verdict {
         self.end = self.end.max(first.plus(place.count.into()));
         self.batches.insert(first, (place, epoch));
         let Some(stamp) = place.stamp else { return Ok(()) };
@@ -598,14 +596,14 @@ fn who_commits(
     record.leader.filter(is_there).filter(|_| are_enough)
 }
 
-fn places(log: &Log<()>) -> BTreeMap<Offset, Place> {
-    let place = |batch: &Entry<()>| Place { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+fn places(log: &Log<()>) -> BTreeMap<Offset, BatchMeta> {
+    let place = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
     log.batches().map(|batch| (batch.first, place(batch))).collect()
 }
 
 /// An answer that a producer or a consumer received.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum ClientResponse {
     /// A batch is acknowledged: it is on every replica in sync.
     Acknowledged {
         /// Partition of the records.
@@ -683,7 +681,7 @@ mod tests {
     #[test]
     fn batch_committed_twice_is_a_violation() {
         let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
-        let place = Place { epoch: LeaderEpoch::new(1), count: 1, stamp };
+        let place = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp };
         let mut committed = Committed::default();
         assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
         assert!(committed.add(PARTITION, Offset::new(1), place, place.epoch).is_err());
@@ -693,9 +691,9 @@ mod tests {
     fn acknowledging_an_uncommitted_batch_is_a_violation() {
         let mut records = Records::default();
         let stamp = Stamp { producer: ProducerId::new(7), sequence: 0 };
-        let told = Told::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
+        let told = ClientResponse::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
         assert!(records.judge_told(1, &told).is_err());
-        let place = Place { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
+        let place = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
         let committed = records.committed.entry(PARTITION).or_default();
         assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
         assert_eq!(records.judge_told(1, &told), Ok(()));

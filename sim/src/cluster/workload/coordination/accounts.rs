@@ -16,7 +16,7 @@ use super::keys::Keys;
 use crate::cluster::checkers::{Found, Observation, Rule};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::formats::UNMODELLED;
-use crate::cluster::workload::stage::{Act, Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 use crate::cluster::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
@@ -171,7 +171,7 @@ impl Accountant<'_> {
             && client.get(UNMODELLED).await == Ok(Some(value))
         {
             let what = format!("a transaction has written a key, and then failed: {refusal}");
-            self.actor.report(Act::Violated(Rule::Transactions, what));
+            self.actor.report(WorkloadEvent::Violated(Rule::Transactions, what));
         }
     }
 

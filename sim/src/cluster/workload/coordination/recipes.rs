@@ -14,7 +14,7 @@ use crate::cluster::checkers::{Observation, Rule, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::pick;
-use crate::cluster::workload::stage::{Act, Actor, Phase, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 
 /// Name of the lock, the election, the semaphore and the service.
 pub(super) const NAME: &str = "work";
@@ -198,7 +198,7 @@ impl Participant<'_> {
     }
 
     fn violates(&self, what: String) {
-        self.actor.report(Act::Violated(Rule::MutualExclusion, what));
+        self.actor.report(WorkloadEvent::Violated(Rule::MutualExclusion, what));
     }
 
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {

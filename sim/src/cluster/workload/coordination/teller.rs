@@ -12,7 +12,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::{Program, Traffic};
 use crate::cluster::workload::ledger::{Command, Encoding, Ledger, Query};
 use crate::cluster::workload::recorded::{poison, probe};
-use crate::cluster::workload::stage::{Act, Actor, Phase, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 use crate::kit::faults::Window;
 
 /// Interval between the commands that trigger a defect.
@@ -37,7 +37,7 @@ pub(super) async fn serve(actor: &Actor, client: &Client) {
                 let result = ledger.query(&Query::Poison).await;
                 // Before the ledger is introduced, the query goes to the key-value store.
                 if result.is_ok() && actor.shape().program != Program::MapUpgrade {
-                    actor.report(Act::Violated(
+                    actor.report(WorkloadEvent::Violated(
                         Rule::Application,
                         "a query that panics has a result".to_owned(),
                     ));
@@ -102,8 +102,10 @@ pub(in crate::cluster::workload) async fn write_through_restarts(actor: Actor) {
         if let Err(ClientError::Unknown(reason)) = client.propose(probe()).await
             && reason.contains("the node is shutting down")
         {
-            actor
-                .report(Act::Violated(Rule::Procedures, format!("a write has an unknown outcome: {reason}")));
+            actor.report(WorkloadEvent::Violated(
+                Rule::Procedures,
+                format!("a write has an unknown outcome: {reason}"),
+            ));
         }
         actor.pause(1, 30).await;
     }

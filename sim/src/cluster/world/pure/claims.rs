@@ -8,7 +8,7 @@ use rivven_cluster::partition::replica::io::{Acks, Stamp};
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Produce};
 
-use crate::cluster::checkers::Told;
+use crate::cluster::checkers::ClientResponse;
 use crate::cluster::observe::questions::{answers, questions};
 
 /// What the answer to a question claims about committed records.
@@ -46,15 +46,15 @@ impl Claims {
     }
 
     /// Returns what a reply claims.
-    pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<Told> {
+    pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
         let seen = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
         {
             ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
-                Some(Told::Acknowledged { partition, first: first?, stamp })
+                Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
             ((partition, Claim::From(from)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
-                Some(Told::Read { partition, from, batches })
+                Some(ClientResponse::Read { partition, from, batches })
             }
             (_, _) => None,
         };

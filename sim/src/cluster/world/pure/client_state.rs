@@ -16,7 +16,7 @@ pub(super) struct Worker<M> {
     pub(super) ticket: Ticket,
     pub(super) memory: M,
     pub(super) choices: Stream,
-    pub(super) under_way: Option<UnderWay>,
+    pub(super) under_way: Option<PendingCall>,
     pub(super) session: Option<LogIndex>,
     /// Time of the next call.
     pub(super) rests_until: u64,
@@ -26,7 +26,7 @@ pub(super) struct Worker<M> {
 
 /// A call without an answer.
 #[derive(Clone)]
-pub(super) struct UnderWay {
+pub(super) struct PendingCall {
     pub(super) call: Call,
     /// Whether the session for it is being opened or renewed.
     pub(super) is_opening: bool,

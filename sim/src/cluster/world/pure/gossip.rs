@@ -28,7 +28,7 @@ const PATIENCE: u64 = 5000 * MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Passes the wall clock to a node, now and every [`WALL_INTERVAL`].
-    pub(super) fn tell_wall(&mut self, node: u64, process: u64) {
+    pub(super) fn update_wall_clock(&mut self, node: u64, process: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
         let is_of_use = shape.gossip_period > 0 || shape.beat_interval > 0;

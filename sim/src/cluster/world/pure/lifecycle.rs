@@ -17,7 +17,7 @@ use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::listing::has_forgotten;
 use crate::cluster::world::names::Address;
-use crate::cluster::world::stored::Ended;
+use crate::cluster::world::stored::InterruptedWrite;
 use crate::kit::faults::FaultKind;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
         self.restarts += u64::from(number > 1);
         self.trace.record(now, &Record::Start { node, process: number, refused: None });
         self.connect(node, peers);
-        self.tell_wall(node, number);
+        self.update_wall_clock(node, number);
         self.check_room(node, number);
         self.hasten_scrub(node);
         self.drain(node);
@@ -219,7 +219,7 @@ impl<A: Application> World<A> {
     }
 
     /// Ends the process of a node. Returns what happened to the write in progress.
-    pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> Ended {
+    pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
         let now = self.now;
         let key = node * 10_000 + self.host(node).started;
         let mut random = self.choices.stream(Draw::PowerLoss, key).clone();
@@ -245,9 +245,9 @@ impl<A: Application> World<A> {
             self.host(node).disk.replace_files(files);
         }
         match ended {
-            Ended::Kept => reachable!(self.marks, BatchKept),
-            Ended::Lost { .. } => reachable!(self.marks, BatchLost),
-            Ended::Idle => {}
+            InterruptedWrite::Kept => reachable!(self.marks, BatchKept),
+            InterruptedWrite::Lost { .. } => reachable!(self.marks, BatchLost),
+            InterruptedWrite::Idle => {}
         }
         ended
     }

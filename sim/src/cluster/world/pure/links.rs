@@ -31,7 +31,7 @@ const REPETITIONS_MAX: u64 = 2;
 
 /// What a link carries.
 #[derive(Clone, Debug)]
-pub(super) enum Parcel {
+pub(super) enum LinkMessage {
     /// A message between two node IDs.
     Message((u64, u64), Message),
     /// A request, and the time by which the client needs a connection for it.
@@ -41,7 +41,7 @@ pub(super) enum Parcel {
 
 /// The identity of a piece of payload.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Piece {
+enum PayloadId {
     Entry(u64, u64),
     SnapshotPart(u64, u64),
     /// A batch for a follower.
@@ -52,21 +52,21 @@ enum Piece {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
-impl Parcel {
+impl LinkMessage {
     pub(super) fn length(&self) -> u64 {
         OVERHEAD
             + to_u64(match self {
-                Parcel::Message(_, message) => codec::encoded_length(message),
-                Parcel::Request(_, request, _) => codec::encoded_length(request),
-                Parcel::Reply(_, reply) => codec::encoded_length(reply),
+                LinkMessage::Message(_, message) => codec::encoded_length(message),
+                LinkMessage::Request(_, request, _) => codec::encoded_length(request),
+                LinkMessage::Reply(_, reply) => codec::encoded_length(reply),
             })
     }
 
     fn lane(&self) -> Lane {
         match self {
-            Parcel::Message(_, message) => message.lane(),
-            Parcel::Request(_, request, _) if request.is_of_records() => Lane::Records,
-            Parcel::Reply(_, reply) if matches!(reply, Reply::Told(_)) || reply.is_exchanged() => {
+            LinkMessage::Message(_, message) => message.lane(),
+            LinkMessage::Request(_, request, _) if request.is_of_records() => Lane::Records,
+            LinkMessage::Reply(_, reply) if matches!(reply, Reply::Told(_)) || reply.is_exchanged() => {
                 Lane::Records
             }
             _ => Lane::Log,
@@ -74,47 +74,48 @@ impl Parcel {
     }
 
     /// Returns the pieces of its payload, with their lengths.
-    fn pieces(&self) -> Vec<(Piece, usize)> {
+    fn pieces(&self) -> Vec<(PayloadId, usize)> {
         match self {
-            Parcel::Message(_, Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. })) => {
-                entries
-                    .iter()
-                    .map(|entry| {
-                        (Piece::Entry(entry.at.index.value(), entry.at.term.value()), entry.length())
-                    })
-                    .collect()
+            LinkMessage::Message(
+                _,
+                Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
+            ) => entries
+                .iter()
+                .map(|entry| {
+                    (PayloadId::Entry(entry.at.index.value(), entry.at.term.value()), entry.length())
+                })
+                .collect(),
+            LinkMessage::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
+                vec![(PayloadId::SnapshotPart(parcel.at.index.value(), *offset), bytes.len())]
             }
-            Parcel::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
-                vec![(Piece::SnapshotPart(parcel.at.index.value(), *offset), bytes.len())]
-            }
-            Parcel::Message(_, Message::Records(io::Message::Fetched(all))) => {
+            LinkMessage::Message(_, Message::Records(io::Message::Fetched(all))) => {
                 let each = all.iter().flat_map(|delivery| {
                     delivery
                         .records
                         .iter()
-                        .map(|batch| (Piece::Batch(delivery.partition, batch.first), batch.records.len()))
+                        .map(|batch| (PayloadId::Batch(delivery.partition, batch.first), batch.records.len()))
                 });
                 each.collect()
             }
-            Parcel::Request(_, request, _) => {
+            LinkMessage::Request(_, request, _) => {
                 let piece = |(_, partition, question): (u64, PartitionId, Question)| {
                     let PartitionRequest::Produce(Produce { stamp, records, .. }) = question.plain() else {
                         return None;
                     };
                     Some((
-                        Piece::Produced(partition, stamp?.producer.value(), stamp?.sequence),
+                        PayloadId::Produced(partition, stamp?.producer.value(), stamp?.sequence),
                         records.len(),
                     ))
                 };
                 questions(request).into_iter().filter_map(piece).collect()
             }
-            Parcel::Reply(Attempt { client, .. }, reply) => {
+            LinkMessage::Reply(Attempt { client, .. }, reply) => {
                 let batches = answers(reply).into_iter().flat_map(|(_, answer)| match answer {
                     Some(Answer::Consumed { batches, .. }) => batches,
                     _ => Vec::new(),
                 });
                 let piece = |batch: Batch| {
-                    Some((Piece::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
+                    Some((PayloadId::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
                 };
                 batches.filter_map(piece).collect()
             }
@@ -126,11 +127,11 @@ impl Parcel {
 /// What happens to a parcel that is handed to a link.
 pub(super) enum Sent {
     /// Its last byte leaves at this time.
-    Leaves(u64, Parcel),
+    Leaves(u64, LinkMessage),
     /// It waits. If it is the first one to, [`Link::take`] is due at this time.
     Waits(Option<u64>),
     /// Its queue is full.
-    Dropped(Parcel),
+    Dropped(LinkMessage),
 }
 
 /// One direction of a connection. Times are in nanoseconds.
@@ -139,13 +140,13 @@ pub(super) struct Link {
     /// Time at which the last byte that is on its way leaves.
     busy_until: u64,
     /// The parcels that wait, each with the time that its remaining bytes take.
-    lanes: BTreeMap<Lane, VecDeque<(u64, Parcel)>>,
+    lanes: BTreeMap<Lane, VecDeque<(u64, LinkMessage)>>,
     /// Whether [`Link::take`] will be called.
     is_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
     /// Number of copies of each piece that waits.
-    copies: BTreeMap<Piece, u64>,
+    copies: BTreeMap<PayloadId, u64>,
     /// Bytes of these pieces, with all copies and with one.
     waiting: u64,
     distinct: u64,
@@ -159,7 +160,7 @@ fn time_of(bytes: u64, kbits: u64) -> u64 {
 }
 
 impl Link {
-    pub(super) fn send(&mut self, now: u64, kbits: u64, parcel: Parcel) -> Sent {
+    pub(super) fn send(&mut self, now: u64, kbits: u64, parcel: LinkMessage) -> Sent {
         let takes = time_of(parcel.length(), kbits);
         self.busy_until = self.busy_until.max(now);
         if !self.is_scheduled && self.busy_until + takes <= now + WINDOW {
@@ -173,7 +174,7 @@ impl Link {
         for (piece, length) in parcel.pieces() {
             let copies = self.copies.entry(piece).or_default();
             *copies += 1;
-            if let (Piece::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
+            if let (PayloadId::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
                 self.repeated = Some((partition, first));
             }
             self.waiting += to_u64(length);
@@ -184,7 +185,7 @@ impl Link {
     }
 
     /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
-    pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, Parcel)>, Option<u64>) {
+    pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, LinkMessage)>, Option<u64>) {
         let (mut done, mut at, end) = (Vec::new(), now, now + WINDOW);
         self.prefers_snapshot = !self.prefers_snapshot;
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
@@ -215,7 +216,7 @@ impl Link {
     }
 
     /// Removes and returns all parcels that wait.
-    pub(super) fn clear(&mut self) -> Vec<Parcel> {
+    pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes =
             core::mem::replace(self, Link { is_scheduled: self.is_scheduled, ..Link::default() }).lanes;
         lanes.into_values().flatten().map(|(_, parcel)| parcel).collect()
@@ -233,9 +234,9 @@ impl Link {
         let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
         let (piece, _) = is_wasteful.then(|| self.copies.iter().max_by_key(|(_, copies)| **copies))??;
         let (what, when) = match piece {
-            Piece::Entry(..) => ("log entries", when),
-            Piece::SnapshotPart(..) => ("snapshot parts", ""),
-            Piece::Batch(..) | Piece::Consumed(..) | Piece::Produced(..) => ("records", ""),
+            PayloadId::Entry(..) => ("log entries", when),
+            PayloadId::SnapshotPart(..) => ("snapshot parts", ""),
+            PayloadId::Batch(..) | PayloadId::Consumed(..) | PayloadId::Produced(..) => ("records", ""),
         };
         Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
     }
@@ -248,13 +249,13 @@ mod tests {
 
     use super::*;
 
-    fn of_raft(body: Body) -> Parcel {
+    fn of_raft(body: Body) -> LinkMessage {
         let message = raft::Message { to: NodeId::new(2).unwrap(), term: Term::new(1), body };
-        Parcel::Message((1, 2), Message::Raft(message))
+        LinkMessage::Message((1, 2), Message::Raft(message))
     }
 
     /// Returns a message that takes a little more than 400 ms at 1 Mbit/s.
-    fn append(index: u64) -> Parcel {
+    fn append(index: u64) -> LinkMessage {
         let entries = vec![Entry::of_command(
             Position { index: LogIndex::new(index), term: Term::new(1) },
             vec![0; 50_000],

@@ -76,7 +76,7 @@ use crate::cluster::scenario::Scenario;
 use crate::cluster::storage::offline::Copy;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::history::History;
-use crate::cluster::workload::stage::Stage;
+use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
 use crate::kit::runtime::MILLISECOND;
@@ -121,7 +121,7 @@ pub struct World<A: Application> {
     clients: Vec<Client<A::Memory>>,
     /// `None` without programs, and once all have ended.
     programs: Option<programs::Running>,
-    stage: Stage,
+    stage: WorldHandle,
     /// Clients with the hosts to which they are connected.
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
@@ -176,7 +176,7 @@ impl<A: Application> World<A> {
             knobs: shape.knobs(),
             phases: Phases::default(),
             programs: None,
-            stage: Stage::new(shape, &scenario.faults),
+            stage: WorldHandle::new(shape, &scenario.faults),
             connected: BTreeSet::new(),
             links: BTreeMap::new(),
             ailment: None,
@@ -410,7 +410,7 @@ impl<A: Application> World<A> {
             Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
             Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),
             Event::Wall { node, process } => {
-                self.tell_wall(node, process);
+                self.update_wall_clock(node, process);
                 self.complete_step(node);
             }
             Event::Timer { node, .. } => self.timer_fires(node),

@@ -4,7 +4,7 @@ use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
 use super::event::Event;
-use super::links::{Parcel, Sent};
+use super::links::{LinkMessage, Sent};
 use super::{World, link_key};
 use crate::cluster::checkers::{Rule, level_of};
 use crate::cluster::workload::app::Application;
@@ -24,7 +24,8 @@ impl<A: Application> World<A> {
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let is_sent = route.is_some_and(|(host, id)| {
             let receiver = self.receiver((host, id), &message);
-            receiver.is_none_or(|host| self.transmit((from, host), Parcel::Message((sender, id), message)))
+            receiver
+                .is_none_or(|host| self.transmit((from, host), LinkMessage::Message((sender, id), message)))
         });
         match to {
             Peer::Node(id) if tells && !is_sent => Some(id.value()),
@@ -33,7 +34,7 @@ impl<A: Application> World<A> {
     }
 
     /// Hands a parcel to the link between two hosts. Returns `false` if its queue is full.
-    pub(super) fn transmit(&mut self, path: (u64, u64), parcel: Parcel) -> bool {
+    pub(super) fn transmit(&mut self, path: (u64, u64), parcel: LinkMessage) -> bool {
         let kbits = self.scenario.shape.link_kbits;
         if kbits == 0 {
             self.leave(path, self.now, parcel);
@@ -71,19 +72,19 @@ impl<A: Application> World<A> {
     /// Drops the parcels that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
         let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
-        let parcels: Vec<Parcel> = own.flat_map(|(_, link)| link.clear()).collect();
+        let parcels: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
         parcels.iter().for_each(|parcel| self.discard(parcel));
     }
 
-    fn discard(&mut self, parcel: &Parcel) {
-        if let Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _) = parcel {
+    fn discard(&mut self, parcel: &LinkMessage) {
+        if let LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _) = parcel {
             self.connection_breaks_soon(*attempt);
         }
     }
 
     /// Decides the fate of a parcel whose last byte leaves at a time.
-    fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: Parcel) {
-        let Parcel::Message(ids, message) = parcel else { return self.carry((from, to), at, parcel) };
+    fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: LinkMessage) {
+        let LinkMessage::Message(ids, message) = parcel else { return self.carry((from, to), at, parcel) };
         let fate = self.fate(from, to, || length_of(&message));
         let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
         // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.

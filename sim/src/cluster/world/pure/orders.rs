@@ -8,7 +8,7 @@ use super::event::Event;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
-use crate::cluster::workload::stage::Order;
+use crate::cluster::workload::stage::HostCommand;
 use crate::cluster::world::phases::Phases;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
@@ -17,25 +17,25 @@ use crate::reachable;
 const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
-    pub(super) fn carry_out(&mut self, node: u64, order: Order) {
+    pub(super) fn carry_out(&mut self, node: u64, order: HostCommand) {
         let id = self.roster.id(node);
-        if matches!(order, Order::Stop | Order::Wipe(true)) && self.is_calm() {
+        if matches!(order, HostCommand::Stop | HostCommand::Wipe(true)) && self.is_calm() {
             self.checkers.operator_stops(id, self.running().collect::<Vec<u64>>());
         }
         match order {
-            Order::Stop => self.stop(node),
-            Order::Start => {
+            HostCommand::Stop => self.stop(node),
+            HostCommand::Start => {
                 self.roster.start(node);
                 self.start(node);
             }
-            Order::Upgrade => self.roster.upgrade(node),
-            Order::Wipe(is_planned) => {
+            HostCommand::Upgrade => self.roster.upgrade(node),
+            HostCommand::Wipe(is_planned) => {
                 self.roster.stop(node);
                 self.end_process(node, Cut::Killed);
                 self.host(node).disk.empty();
                 self.checkers.operator_wipes(id, is_planned);
             }
-            Order::Join(id, peers) => {
+            HostCommand::Join(id, peers) => {
                 self.roster.join(node, id, peers, &mut self.checkers);
                 reachable!(self.marks, Joined);
             }

@@ -6,7 +6,7 @@ use super::process::Process;
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::decay::SEGMENT_BYTES;
-use crate::cluster::world::stored::Ended;
+use crate::cluster::world::stored::InterruptedWrite;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
@@ -228,7 +228,7 @@ impl<A: Application> World<A> {
         }
         let cut = window.fault.power_cut();
         self.host(node).is_off = true;
-        if let Ended::Lost { shows: true } = self.end_process(node, cut) {
+        if let InterruptedWrite::Lost { shows: true } = self.end_process(node, cut) {
             self.effects.count(window.id, window.fault.kind());
         }
     }

@@ -32,7 +32,7 @@ use super::event::{Attempt, Event, FIRST_CLIENT};
 use crate::cluster::checkers::Rule;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::workload::stage::{Act, Site};
+use crate::cluster::workload::stage::{WorkloadEnvironment, WorkloadEvent};
 use crate::cluster::workload::tenants::PROGRAMS;
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
@@ -60,10 +60,10 @@ pub(super) struct Running {
 
 /// The requests of all clients of the programs.
 #[derive(Clone)]
-struct Outbox(Arc<Mutex<Mail>>);
+struct Outbox(Arc<Mutex<RequestQueues>>);
 
 #[derive(Default)]
-struct Mail {
+struct RequestQueues {
     /// ID of the node on each host, without the spare one.
     ids: Vec<u64>,
     clients: u64,
@@ -97,7 +97,7 @@ impl SimulatedTransport for Transport {
     }
 }
 
-impl Site for Outbox {
+impl WorkloadEnvironment for Outbox {
     fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
         let mut mail = lock(&self.0);
         let client = FIRST_CLIENT + mail.clients;
@@ -158,11 +158,11 @@ impl Running {
 impl<A: Application> World<A> {
     /// Starts the programs of the scenario, if it has any.
     pub(super) fn start_programs(&mut self) {
-        let outbox = Outbox(Arc::new(Mutex::new(Mail {
+        let outbox = Outbox(Arc::new(Mutex::new(RequestQueues {
             ids: (1..=self.scenario.shape.nodes).collect(),
-            ..Mail::default()
+            ..RequestQueues::default()
         })));
-        let site: Arc<dyn Site> = Arc::new(outbox.clone());
+        let site: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
         let programs = Programs::of(&self.scenario, &self.app, &self.stage, &site);
         if programs.is_empty() {
             return;
@@ -193,7 +193,7 @@ impl<A: Application> World<A> {
         self.stage.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
         for act in self.stage.take_acts() {
-            if let Act::BackedUp(file, report) = &act {
+            if let WorkloadEvent::BackedUp(file, report) = &act {
                 self.check_backup(file, report);
             }
             if let Some((host, order)) = act.record(&mut self.checkers, &mut self.effects, &mut self.marks) {

@@ -8,7 +8,7 @@ use rivven_cluster::node::{Input, Reply, Request};
 use rivven_cluster::primitives::to_usize;
 
 use super::event::{Attempt, Event};
-use super::links::Parcel;
+use super::links::LinkMessage;
 use super::{World, client_key};
 use crate::cluster::workload::app::Application;
 use crate::kit::runtime::choice::Draw;
@@ -30,51 +30,53 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
-            self.transmit((0, node), Parcel::Request(attempt, request, connected_by));
+            self.transmit((0, node), LinkMessage::Request(attempt, request, connected_by));
         }
     }
 
     /// Decides the fate of a request or a reply whose last byte leaves at a time.
-    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: Parcel) {
+    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: LinkMessage) {
         let length = || to_usize(parcel.length());
         let arrival = RETRANSMISSIONS
             .iter()
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
         let stall = self.stall(&parcel);
         match (parcel, arrival) {
-            (Parcel::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
-            (Parcel::Request(attempt, request, _), Some(at)) => {
+            (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
+            (LinkMessage::Request(attempt, request, _), Some(at)) => {
                 self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
             }
-            (Parcel::Reply(attempt, reply), Some(at)) => {
+            (LinkMessage::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
             }
-            (Parcel::Request(attempt, _, by), None)
+            (LinkMessage::Request(attempt, _, by), None)
                 if !self.connected.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
                 self.queue.push(by.clamp(self.now, self.now + IDLE), Event::Answer { attempt, outcome });
             }
-            (Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _), None) => {
+            (LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _), None) => {
                 self.connection_breaks(attempt, IDLE)
             }
-            (Parcel::Message(..), _) => unreachable!("messages between nodes are not sent again"),
+            (LinkMessage::Message(..), _) => unreachable!("messages between nodes are not sent again"),
         }
     }
 
     /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
     /// such a stream is lost.
-    fn stall(&mut self, parcel: &Parcel) -> u64 {
+    fn stall(&mut self, parcel: &LinkMessage) -> u64 {
         let attempt = match parcel {
-            Parcel::Request(attempt, request, _)
+            LinkMessage::Request(attempt, request, _)
                 if matches!(request, Request::Propose(_)) || request.is_of_records() =>
             {
                 attempt
             }
-            Parcel::Reply(attempt, reply) if matches!(reply, Reply::Done { .. }) || reply.is_exchanged() => {
+            LinkMessage::Reply(attempt, reply)
+                if matches!(reply, Reply::Done { .. }) || reply.is_exchanged() =>
+            {
                 attempt
             }
-            Parcel::Request(..) | Parcel::Reply(..) | Parcel::Message(..) => return 0,
+            LinkMessage::Request(..) | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
         };
         let key = client_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
@@ -122,7 +124,7 @@ impl<A: Application> World<A> {
         }
         let Some(attempt) = process.requests.remove(&id) else { return };
         for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
-            self.checkers.told(key, answer);
+            self.checkers.record_response(key, answer);
         }
         self.answer(attempt, reply);
     }
@@ -133,7 +135,7 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
         } else {
-            self.transmit((attempt.node, 0), Parcel::Reply(attempt, reply));
+            self.transmit((attempt.node, 0), LinkMessage::Reply(attempt, reply));
         }
     }
 }

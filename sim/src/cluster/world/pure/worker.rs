@@ -13,7 +13,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 
 use super::World;
-use super::client_state::{UnderWay, Worker};
+use super::client_state::{PendingCall, Worker};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::workload::history::Outcome;
@@ -54,7 +54,7 @@ impl<M> Worker<M> {
     /// Returns the request that sends a command, or opens or renews a session for it.
     fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
         let renews = has_faults && self.choices.chance(1, 8);
-        let Some(UnderWay { call, is_opening, until, .. }) = &mut self.under_way else {
+        let Some(PendingCall { call, is_opening, until, .. }) = &mut self.under_way else {
             unreachable!("a command is under way")
         };
         let (command, until) = (self.ticket.wrap(call.bytes()), *until);
@@ -106,7 +106,7 @@ impl<A: Application> World<A> {
         let cancels = has_faults && worker.choices.chance(1, 50);
         let cancels_at = if cancels { now + worker.choices.between(1, 300) * MILLISECOND } else { u64::MAX };
         let until = at + Duration::from_millis(patience);
-        worker.under_way = Some(UnderWay { call: call.clone(), is_opening: false, until, cancels_at });
+        worker.under_way = Some(PendingCall { call: call.clone(), is_opening: false, until, cancels_at });
         let input = match call {
             Call::Query(query) => {
                 ClientInput::Ask { id: worker.request(), request: Request::Query { query }, until }
@@ -162,7 +162,7 @@ impl<A: Application> World<A> {
     fn conclude(&mut self, place: usize, outcome: Outcome) {
         let now = self.now;
         let worker = &mut self.clients[place].worker;
-        let Some(UnderWay { call, .. }) = worker.under_way.take() else { return };
+        let Some(PendingCall { call, .. }) = worker.under_way.take() else { return };
         let ticket = worker.ticket;
         let told = match &outcome {
             Outcome::Done { answer, .. } => {

@@ -11,7 +11,7 @@ use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinErro
 use rivven_cluster::rng::Seed;
 use tokio::task::JoinSet;
 
-use super::net::Wires;
+use super::net::NetworkState;
 use super::pause::Turnstile;
 use super::renewal::Renewals;
 use super::shared::{Enrolled, Shared};
@@ -19,7 +19,7 @@ use super::worker::Worker;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::workload::stage::Site;
+use crate::cluster::workload::stage::WorkloadEnvironment;
 use crate::cluster::world::identities::{Holder, cluster};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
@@ -27,14 +27,14 @@ use crate::kit::quic::tls::key_pair;
 
 /// Opens clients on the host of the clients.
 struct ClientHost {
-    wires: Wires,
+    wires: NetworkState,
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
     enrolled: Enrolled,
 }
 
-impl Site for ClientHost {
+impl WorkloadEnvironment for ClientHost {
     fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
         let environment =
             self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default()).expect("a port is free");
@@ -73,7 +73,7 @@ where
     let moved = Names { have_moved: true, ..Names::default() };
     let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
     let addresses = all(Names::default()).chain(all(moved).filter(|_| relocates)).collect();
-    let site: Arc<dyn Site> = Arc::new(ClientHost { wires, renewals, addresses, enrolled });
+    let site: Arc<dyn WorkloadEnvironment> = Arc::new(ClientHost { wires, renewals, addresses, enrolled });
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &stage, &site).run());
     for number in 1..=shape.clients {

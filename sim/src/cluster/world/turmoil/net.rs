@@ -24,7 +24,7 @@ use crate::kit::trace::Trace;
 
 /// State that all sockets of a run share.
 #[derive(Clone)]
-pub(super) struct Wires {
+pub(super) struct NetworkState {
     pub(super) datagrams: Datagrams,
     node_faults: Arc<Mutex<NodeFaults>>,
     /// Host names that are valid at this time.
@@ -33,15 +33,15 @@ pub(super) struct Wires {
     outdated: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
-impl Wires {
+impl NetworkState {
     pub(super) fn new(
         network_faults: Arc<Mutex<NetworkFaults>>,
         node_faults: Arc<Mutex<NodeFaults>>,
         trace: Arc<Mutex<Trace>>,
-    ) -> Wires {
+    ) -> NetworkState {
         let effects = Arc::clone(&lock(&node_faults).effects);
         let datagrams = Datagrams::new(network_faults, effects, trace);
-        Wires { datagrams, node_faults, names: Arc::default(), outdated: Arc::default() }
+        NetworkState { datagrams, node_faults, names: Arc::default(), outdated: Arc::default() }
     }
 
     /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
@@ -81,7 +81,7 @@ fn now() -> u64 {
 }
 
 /// Resolves the names of simulated hosts.
-struct SimResolver(Wires);
+struct SimResolver(NetworkState);
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {

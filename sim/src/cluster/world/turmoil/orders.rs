@@ -7,7 +7,7 @@ use super::net::host_name;
 use super::run::Run;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
-use crate::cluster::workload::stage::Order;
+use crate::cluster::workload::stage::HostCommand;
 use crate::cluster::world::phases::Phases;
 use crate::kit::faults::Fault;
 use crate::reachable;
@@ -60,20 +60,22 @@ where
         lock(&self.hardware(host).stop).strong_count() > 0
     }
 
-    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: Order) {
+    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: HostCommand) {
         let roster = self.shared.roster.clone();
         let id = lock(&roster).id(host);
-        if matches!(order, Order::Stop | Order::Wipe(true)) && Phases::is_calm(&self.scenario, self.now) {
+        if matches!(order, HostCommand::Stop | HostCommand::Wipe(true))
+            && Phases::is_calm(&self.scenario, self.now)
+        {
             let running = (1..=self.scenario.shape.nodes + 1).filter(|host| self.runs(*host));
             lock(&self.shared.checkers).operator_stops(id, running.map(|host| lock(&roster).id(host)));
         }
         match order {
-            Order::Stop => {
+            HostCommand::Stop => {
                 lock(&roster).stop(host);
                 lock(&self.hardware(host).stop).upgrade().into_iter().for_each(|stop| stop.notify_one());
                 self.stopping = Some(host);
             }
-            Order::Start => {
+            HostCommand::Start => {
                 lock(&roster).start(host);
                 // A fault that keeps the host off starts it when it ends.
                 if sim.is_host_running(host_name(host)) {
@@ -81,15 +83,15 @@ where
                     sim.bounce(host_name(host));
                 }
             }
-            Order::Upgrade => lock(&roster).upgrade(host),
-            Order::Wipe(is_planned) => {
+            HostCommand::Upgrade => lock(&roster).upgrade(host),
+            HostCommand::Wipe(is_planned) => {
                 lock(&roster).stop(host);
                 self.crash(sim, host, Cut::Killed);
                 lock(&self.hardware(host).disk).empty();
                 lock(&self.shared.checkers).operator_wipes(id, is_planned);
                 sim.bounce(host_name(host));
             }
-            Order::Join(id, peers) => {
+            HostCommand::Join(id, peers) => {
                 lock(&roster).join(host, id, peers, &mut lock(&self.shared.checkers));
                 reachable!(lock(&self.shared.marks), Joined);
             }

@@ -13,7 +13,7 @@ use super::super::{Options, Report};
 use super::clients::run_clients;
 use super::clock::SkewedClock;
 use super::host::run_node;
-use super::net::{Wires, host_name};
+use super::net::{NetworkState, host_name};
 use super::pause::Turnstile;
 use super::plan::NodeFaults;
 use super::renewal::Renewals;
@@ -27,12 +27,12 @@ use crate::cluster::storage::offline::Copy;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::history::{History, Outcome};
-use crate::cluster::workload::stage::Stage;
+use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::cluster::world::disk::NodeDisk;
 use crate::cluster::world::phases::Phases;
 use crate::cluster::world::roster::Roster;
-use crate::cluster::world::stored::{Ended, Image};
+use crate::cluster::world::stored::{Image, InterruptedWrite};
 use crate::kit::faults::{Fault, FaultKind, Host, NetworkFaults, Window};
 use crate::kit::quic::entropy;
 use crate::kit::trace::{Record, Trace};
@@ -108,7 +108,8 @@ where
         let trace = Arc::new(Mutex::new(trace));
         let checkers = Checkers::of(scenario, &app, options.ignored);
         let checkers = Arc::new(Mutex::new(checkers));
-        let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
+        let wires =
+            NetworkState::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
         lock(&wires.names).are_slow = shape.slow_names;
         lock(&wires.names).are_stale = shape.stale_names;
         // All of them fall into the time with faults, so that connections break before and after each one.
@@ -131,7 +132,7 @@ where
         let shared = Shared {
             seed,
             roster: Arc::new(Mutex::new(roster)),
-            stage: Stage::new(&shape, &scenario.faults),
+            stage: WorldHandle::new(&shape, &scenario.faults),
             enrolled: Arc::default(),
             is_on_disk,
             shape: Shape { offloads: shape.offloads || is_on_disk, ..shape },
@@ -391,14 +392,14 @@ where
         for (node, place) in due {
             self.pending_crash.remove(&node);
             let fault = self.scenario.faults[place].fault.clone();
-            if let Ended::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
+            if let InterruptedWrite::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
                 self.count_effect(node, fault.kind());
             }
         }
     }
 
     /// Ends the process of a host. Returns what happened to the write in progress.
-    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> Ended {
+    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> InterruptedWrite {
         self.returning.remove(&node);
         self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();

@@ -10,7 +10,7 @@ use rivven_cluster::rng::Seed;
 use tokio::sync::Notify;
 
 use super::clock::SkewedClock;
-use super::net::Wires;
+use super::net::NetworkState;
 use super::pause::Turnstile;
 use super::plan::NodeFaults;
 use super::renewal::Renewals;
@@ -19,7 +19,7 @@ use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::observe::recording::Recordings;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::history::History;
-use crate::cluster::workload::stage::Stage;
+use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::disk::NodeDisk;
 use crate::cluster::world::roster::Roster;
 use crate::kit::trace::Trace;
@@ -33,8 +33,8 @@ pub(super) struct Shared<A> {
     /// Whether the application keeps its state on disk.
     pub(super) is_on_disk: bool,
     pub(super) roster: Arc<Mutex<Roster>>,
-    pub(super) stage: Stage,
-    pub(super) wires: Wires,
+    pub(super) stage: WorldHandle,
+    pub(super) wires: NetworkState,
     pub(super) renewals: Renewals,
     pub(super) enrolled: Enrolled,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,

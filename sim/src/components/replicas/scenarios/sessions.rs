@@ -104,7 +104,7 @@ pub(super) fn no_complete_replica_is_left(stage: &mut Stage) {
     assert_eq!((record.leader, record.in_sync.len(), record.eligible.len()), (None, 0, 0));
     let (partition, epoch) = (stage.partition(), record.epoch);
     let election = Election::Unclean(id(2));
-    assert!(stage.order(Command::ElectLeader { partition, epoch, election }));
+    assert!(stage.commit_metadata(Command::ElectLeader { partition, epoch, election }));
     assert!(stage.leader() == Some(2) && stage.record().is_recovering);
     stage.pass(LAG);
     assert!(!stage.record().is_recovering);

@@ -107,26 +107,29 @@ impl Stage {
         self.world.hosts[place(node)].log.records.iter().map(|record| record.1).collect()
     }
 
-    pub(super) fn order(&mut self, command: Command) -> bool {
-        self.world.order(command).is_ok()
+    pub(super) fn commit_metadata(&mut self, command: Command) -> bool {
+        self.world.commit_metadata(command).is_ok()
     }
 
     /// Elects a node as leader of the partition.
     pub(super) fn elect(&mut self, node: u64) {
         let (partition, epoch) = (self.world.partition, self.record().epoch);
         let election = Election::Designated(id(node));
-        assert!(self.order(Command::ElectLeader { partition, epoch, election }), "{node} can be elected");
+        assert!(
+            self.commit_metadata(Command::ElectLeader { partition, epoch, election }),
+            "{node} can be elected"
+        );
     }
 
     pub(super) fn move_to(&mut self, nodes: &[u64]) {
         let (partition, epoch) = (self.world.partition, self.record().epoch);
         let target = nodes.iter().map(|node| id(*node)).collect();
-        assert!(self.order(Command::StartReassignment { partition, epoch, target }), "it moves");
+        assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
     }
 
     pub(super) fn take_back_move(&mut self) {
         let (partition, epoch) = (self.world.partition, self.record().epoch);
-        assert!(self.order(Command::CancelReassignment { partition, epoch }), "it is taken back");
+        assert!(self.commit_metadata(Command::CancelReassignment { partition, epoch }), "it is taken back");
     }
 
     pub(super) fn needs_in_sync(&mut self, min_in_sync: u16) {
@@ -134,13 +137,13 @@ impl Stage {
         let version = self.world.metadata.topic(topic).expect("the topic stays").version;
         let (min_in_sync, recovery, retention) = (Some(min_in_sync), None, None);
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
-        assert!(self.order(command), "it is configured");
+        assert!(self.commit_metadata(command), "it is configured");
     }
 
     pub(super) fn shut_down(&mut self, node: u64) {
         let record = self.world.metadata.node(id(node)).expect("it is registered");
         let (epoch, seen) = (record.epoch, record.changed);
-        assert!(self.order(Command::BeginShutdown { node: id(node), epoch, seen }), "it may stop");
+        assert!(self.commit_metadata(Command::BeginShutdown { node: id(node), epoch, seen }), "it may stop");
     }
 
     pub(super) fn fence(&mut self, node: u64) {

@@ -39,7 +39,7 @@ const SOCKET_MAX: usize = 4096;
 const WALL: u32 = 200_000_000;
 
 /// An event at a member.
-enum Happening {
+enum MemberEvent {
     Input { member: usize, input: Box<Input> },
     Datagram { member: usize, from: NodeId, via: SocketAddr, bytes: Vec<u8> },
     Asked { member: usize, asker: usize, call: CallId, input: Box<Input> },
@@ -63,7 +63,7 @@ struct Slot {
     /// Highest epoch of its earlier processes.
     minted_before: u64,
     paused_until: Option<Instant>,
-    socket: VecDeque<Happening>,
+    socket: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
     appetite: usize,
     /// Requests of other members that it has not answered yet: the requester, and the ID of the call there.
@@ -73,7 +73,7 @@ struct Slot {
 
 /// Event that a member reported to its application.
 #[derive(Clone, Copy, Debug)]
-pub struct Told {
+pub struct ReportedEvent {
     /// Time of the event.
     pub at: Instant,
     /// Slot of the member.
@@ -91,7 +91,7 @@ pub struct World {
     tenants: Vec<usize>,
     /// Slots of the cloned machines.
     clones: Vec<usize>,
-    queue: Queue<Happening>,
+    queue: Queue<MemberEvent>,
     timers: Timers,
     network: Stream,
     seed: Seed,
@@ -105,7 +105,7 @@ pub struct World {
     pub forges_ppm: u64,
     has_forged: bool,
     /// Events reported by members, as far as `keeps` selects them.
-    pub told: Vec<Told>,
+    pub told: Vec<ReportedEvent>,
     /// Selects the events to keep in `told`; none by default. After a partition, ten thousand members report fifty
     /// million events.
     pub keeps: fn(&Event) -> bool,
@@ -325,7 +325,7 @@ impl World {
 
     /// Passes an input to a member.
     pub fn tell(&mut self, member: usize, input: Input) {
-        self.push(self.now, Happening::Input { member, input: Box::new(input) });
+        self.push(self.now, MemberEvent::Input { member, input: Box::new(input) });
     }
 
     /// Pauses a member for a while.
@@ -339,7 +339,7 @@ impl World {
         let until = self.now + time;
         self.slots[member].paused_until = Some(until);
         self.slots[member].appetite = datagrams;
-        self.push(until, Happening::Resume { member });
+        self.push(until, MemberEvent::Resume { member });
     }
 
     /// Puts a member on one side of a partition.
@@ -399,7 +399,7 @@ impl World {
         }
     }
 
-    fn push(&mut self, at: Instant, happening: Happening) {
+    fn push(&mut self, at: Instant, happening: MemberEvent) {
         self.queue.push(at.as_nanos(), happening);
     }
 
@@ -419,12 +419,12 @@ impl World {
         self.settle(member);
     }
 
-    fn play(&mut self, happening: Happening) {
+    fn play(&mut self, happening: MemberEvent) {
         let member = match &happening {
-            Happening::Input { member, .. }
-            | Happening::Datagram { member, .. }
-            | Happening::Asked { member, .. }
-            | Happening::Resume { member } => *member,
+            MemberEvent::Input { member, .. }
+            | MemberEvent::Datagram { member, .. }
+            | MemberEvent::Asked { member, .. }
+            | MemberEvent::Resume { member } => *member,
         };
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
@@ -435,7 +435,7 @@ impl World {
                 return;
             }
             self.resume(member);
-        } else if matches!(happening, Happening::Resume { .. }) {
+        } else if matches!(happening, MemberEvent::Resume { .. }) {
             self.resume(member);
         } else if !slot.socket.is_empty() {
             slot.socket.push_back(happening);
@@ -459,28 +459,28 @@ impl World {
             self.handle(member, happening);
         }
         if !self.slots[member].socket.is_empty() {
-            self.push(self.now + Duration::from_millis(20), Happening::Resume { member });
+            self.push(self.now + Duration::from_millis(20), MemberEvent::Resume { member });
         }
         if let Some(swim) = &mut self.slots[member].swim {
             swim.handle_timeout(self.now);
         }
     }
 
-    fn handle(&mut self, member: usize, happening: Happening) {
+    fn handle(&mut self, member: usize, happening: MemberEvent) {
         let now = self.now;
         let slot = &mut self.slots[member];
         let Some(swim) = &mut slot.swim else {
-            if let Happening::Asked { asker, call, .. } = happening {
+            if let MemberEvent::Asked { asker, call, .. } = happening {
                 self.unanswered(asker, call);
             }
             return;
         };
         match happening {
-            Happening::Input { input, .. } => swim.handle(now, *input),
-            Happening::Datagram { from, via, bytes, .. } => {
+            MemberEvent::Input { input, .. } => swim.handle(now, *input),
+            MemberEvent::Datagram { from, via, bytes, .. } => {
                 swim.handle(now, Input::Datagram { from, via, bytes });
             }
-            Happening::Asked { asker, call, mut input, .. } => {
+            MemberEvent::Asked { asker, call, mut input, .. } => {
                 let own = CallId(slot.next_call);
                 slot.next_call += 1;
                 slot.asked.insert(own, (asker, call));
@@ -489,7 +489,7 @@ impl World {
                 }
                 swim.handle(now, *input);
             }
-            Happening::Resume { .. } => {}
+            MemberEvent::Resume { .. } => {}
         }
     }
 
@@ -522,7 +522,7 @@ impl World {
                     Some(other) => {
                         let at = self.now + self.latency() * 2;
                         let input = Box::new(input);
-                        self.push(at, Happening::Asked { member: other, asker: member, call, input });
+                        self.push(at, MemberEvent::Asked { member: other, asker: member, call, input });
                     }
                     None => self.unanswered(member, call),
                 }
@@ -532,7 +532,7 @@ impl World {
                 let input = Input::Answered { call, from: self.slots[member].id, answer };
                 if self.sides[member] == self.sides[asker] {
                     let at = self.now + self.latency() * 2;
-                    self.push(at, Happening::Input { member: asker, input: Box::new(input) });
+                    self.push(at, MemberEvent::Input { member: asker, input: Box::new(input) });
                 } else {
                     self.unanswered(asker, call);
                 }
@@ -542,7 +542,7 @@ impl World {
                 let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
                 let at = self.now + self.latency();
                 let input = Box::new(Input::Resolved { name, addresses });
-                self.push(at, Happening::Input { member, input });
+                self.push(at, MemberEvent::Input { member, input });
             }
             Output::Event(event) => {
                 self.mix(to_u64(member) << 8 ^ 0xee);
@@ -551,7 +551,7 @@ impl World {
                 }
                 let keeps = self.keeps;
                 if keeps(&event) {
-                    self.told.push(Told { at: self.now, member, event });
+                    self.told.push(ReportedEvent { at: self.now, member, event });
                 }
             }
         }
@@ -559,7 +559,7 @@ impl World {
 
     fn unanswered(&mut self, asker: usize, call: CallId) {
         let at = self.now + self.setting.timing.period;
-        self.push(at, Happening::Input { member: asker, input: Box::new(Input::Unanswered { call }) });
+        self.push(at, MemberEvent::Input { member: asker, input: Box::new(Input::Unanswered { call }) });
     }
 
     /// Returns the slot that is reached at an address, if there is a path.
@@ -600,7 +600,7 @@ impl World {
             }
         }
         let via = self.slots[member].address;
-        self.push(self.now + latency, Happening::Datagram { member: other, from, via, bytes });
+        self.push(self.now + latency, MemberEvent::Datagram { member: other, from, via, bytes });
     }
 
     fn latency(&mut self) -> Duration {

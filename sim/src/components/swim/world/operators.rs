@@ -5,7 +5,7 @@ use core::net::SocketAddr;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Answer, CallId, Input, Target};
 
-use super::{Happening, World, slot_at};
+use super::{MemberEvent, World, slot_at};
 
 impl World {
     /// Restarts two members, each at the address of the other one.
@@ -58,6 +58,6 @@ impl World {
         }
         let at = self.now + self.latency() * 2;
         let input = Box::new(Input::Answered { call, from: own, answer: Answer::Pong });
-        self.push(at, Happening::Input { member, input });
+        self.push(at, MemberEvent::Input { member, input });
     }
 }

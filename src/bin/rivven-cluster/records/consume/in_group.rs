@@ -8,7 +8,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
 use super::printing::Printer;
-use super::{ConsumeOptions, OnDifference};
+use super::{ConsumeOptions, OnDivergence};
 use crate::output::Failure;
 use crate::records::group::rows;
 use crate::signals::Signals;
@@ -33,7 +33,7 @@ pub async fn consume(
     let settings = GroupSettings {
         member: format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id()),
         begins_at_end: options.from == StartAt::Latest,
-        stops_at_difference: options.on_difference == OnDifference::Stop,
+        stops_at_difference: options.on_difference == OnDivergence::Stop,
         ..GroupSettings::default()
     };
     let printer = Printer::start(options.form(), options.count)?;

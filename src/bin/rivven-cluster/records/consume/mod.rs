@@ -62,7 +62,7 @@ pub struct ConsumeOptions {
     /// A log can diverge after a restore or an unclean election, when the topic is recreated, or when the position
     /// belongs to another cluster.
     #[arg(long, value_name = "ACTION", default_value = "continue")]
-    on_difference: OnDifference,
+    on_difference: OnDivergence,
     /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
     #[arg(long)]
     json: bool,
@@ -72,7 +72,7 @@ pub struct ConsumeOptions {
 }
 
 #[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
-enum OnDifference {
+enum OnDivergence {
     /// Report the divergence, and continue at the first record that differs.
     Continue,
     /// Fail, and keep the stored position.
@@ -230,7 +230,7 @@ struct Reader {
     number: u32,
     /// Where it starts, unless it continues at a stored position.
     from: Option<StartAt>,
-    on_difference: OnDifference,
+    on_difference: OnDivergence,
     follows: bool,
     /// Whether the current outage was reported.
     is_away: bool,
@@ -285,7 +285,7 @@ impl Reader {
                 return Err(failure.into());
             }
             Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
-            Some(other) if self.on_difference == OnDifference::Stop => {
+            Some(other) if self.on_difference == OnDivergence::Stop => {
                 return Err(Failure(format!(
                     "partition {number}: {other}; use `--on-difference continue` to resume"
                 )));

@@ -17,9 +17,10 @@ use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::enrollment::{
-    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin,
+    Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
+    ReplacedMember,
 };
-use crate::cluster_state::session::Note;
+use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::features::is_raising_first_level;
 use crate::node::requests::authority::is_revoked;
@@ -43,39 +44,52 @@ pub(super) fn silence() -> Duration {
 }
 
 /// Answers a member or an operator. `active` has the members that this leader has heard recently.
-pub(in crate::node) fn answer_enrollment(cx: &mut Context, active: &BTreeSet<NodeId>, order: Order) -> Reply {
+pub(in crate::node) fn answer_enrollment(
+    cx: &mut Context,
+    active: &BTreeSet<NodeId>,
+    order: EnrollmentRequest,
+) -> Reply {
     let answer = match order {
-        Order::Change(Change::Certify(_, certificate)) if certificate.len() > CERTIFICATE_BYTES_MAX => {
+        EnrollmentRequest::Change(Change::Certify(_, certificate))
+            if certificate.len() > CERTIFICATE_BYTES_MAX =>
+        {
             return cx.reject(Rejection::Forbidden);
         }
-        Order::Uncertified => {
+        EnrollmentRequest::Uncertified => {
             let open = cx
                 .cluster_state
                 .enrollment()
                 .admissions
                 .iter()
                 .filter(|(_, open)| open.certificate.is_none());
-            Ok(Answer::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
+            Ok(EnrollmentResponse::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
-        Order::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
-        Order::Preview(_) => return cx.reject(cx.not_leader()),
+        EnrollmentRequest::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
+        EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
         _ if !cx.leads() => return cx.reject(cx.not_leader()),
-        _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(Answer::Pending),
+        _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(EnrollmentResponse::Pending),
         _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
-        Order::Tokens => {
+        EnrollmentRequest::Tokens => {
             let now = cx.cluster_time().elapsed();
-            Ok(Answer::Tokens(cx.cluster_state.enrollment().status(now)))
+            Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().status(now)))
         }
-        Order::Change(change) => enroll(cx, change),
-        Order::Admit(_) if cx.has_access_control() => Ok(Answer::NeedsProof),
-        Order::AdmitProved(newcomer, proof) if !newcomer.is_proved_by(&proof) => Err(JoinRefusal::Forged),
-        Order::Admit(newcomer) | Order::AdmitProved(newcomer, _) => admit_newcomer(cx, active, newcomer),
+        EnrollmentRequest::Change(change) => enroll(cx, change),
+        EnrollmentRequest::Admit(_) if cx.has_access_control() => Ok(EnrollmentResponse::NeedsProof),
+        EnrollmentRequest::AdmitProved(newcomer, proof) if !newcomer.is_proved_by(&proof) => {
+            Err(JoinRefusal::Forged)
+        }
+        EnrollmentRequest::Admit(newcomer) | EnrollmentRequest::AdmitProved(newcomer, _) => {
+            admit_newcomer(cx, active, newcomer)
+        }
     };
-    Reply::Answer { applied: cx.applied, answer: extension::encode(&answer.unwrap_or_else(Answer::Refused)) }
+    Reply::Answer {
+        applied: cx.applied,
+        answer: extension::encode(&answer.unwrap_or_else(EnrollmentResponse::Refused)),
+    }
 }
 
 /// Checks that a joining node may apply. Returns its ID if it has been admitted before.
-fn check_newcomer(cx: &Context, newcomer: &Newcomer) -> Result<Option<NodeId>, JoinRefusal> {
+fn check_newcomer(cx: &Context, newcomer: &JoiningNode) -> Result<Option<NodeId>, JoinRefusal> {
     let enrollment = cx.cluster_state.enrollment();
     match enrollment.admission_of(newcomer) {
         None if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
@@ -88,7 +102,7 @@ fn check_newcomer(cx: &Context, newcomer: &Newcomer) -> Result<Option<NodeId>, J
 }
 
 /// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
-fn formers(cx: &Context, newcomer: &Newcomer) -> BTreeSet<NodeId> {
+fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let members = || cx.membership().into_iter().flat_map(|members| members.members());
     let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
@@ -109,7 +123,7 @@ fn formers(cx: &Context, newcomer: &Newcomer) -> BTreeSet<NodeId> {
     }
 }
 
-fn preview(cx: &Context, newcomer: &Newcomer) -> Result<Answer, JoinRefusal> {
+fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
     let (earlier, enrollment) = (check_newcomer(cx, newcomer)?, cx.cluster_state.enrollment());
     let (formers, named) = (formers(cx, newcomer), newcomer.replaces.filter(|named| Some(*named) != earlier));
     let has_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
@@ -125,21 +139,21 @@ fn preview(cx: &Context, newcomer: &Newcomer) -> Result<Answer, JoinRefusal> {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
-    let former = formers.last().map(|node| Former {
+    let former = formers.last().map(|node| ReplacedMember {
         node: *node,
         votes: cx.listed(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
-    Ok(Answer::Preview(former))
+    Ok(EnrollmentResponse::Preview(former))
 }
 
 fn admit_newcomer(
     cx: &mut Context,
     active: &BTreeSet<NodeId>,
-    mut newcomer: Newcomer,
-) -> Result<Answer, JoinRefusal> {
+    mut newcomer: JoiningNode,
+) -> Result<EnrollmentResponse, JoinRefusal> {
     let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
-    let Some(membership) = cx.membership() else { return Ok(Answer::Pending) };
+    let Some(membership) = cx.membership() else { return Ok(EnrollmentResponse::Pending) };
     let earlier =
         check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
     let formers = formers(cx, &newcomer);
@@ -148,7 +162,7 @@ fn admit_newcomer(
         newcomer.token = open.newcomer.token;
         if open.newcomer == newcomer || cx.metadata().feature_level() < AMENDMENTS {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
-            return Ok(Answer::Admitted(node, open.certificate.clone(), addresses.collect()));
+            return Ok(EnrollmentResponse::Admitted(node, open.certificate.clone(), addresses.collect()));
         }
     }
     if let Some(running) = active.intersection(&formers).next() {
@@ -187,14 +201,14 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
 }
 
 /// Appends a change, unless the applied log has its effect already.
-fn enroll(cx: &mut Context, change: Change) -> Result<Answer, JoinRefusal> {
+fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
     let now = cx.cluster_time();
     if !cx.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
-        return Ok(Answer::Done);
+        return Ok(EnrollmentResponse::Done);
     }
-    cx.handle_raft(raft::Input::Note(Note::Enroll(Box::new(change)).seal(now)));
+    cx.handle_raft(raft::Input::Note(ControlEntry::Enroll(Box::new(change)).seal(now)));
     cx.decided_at = cx.last_index();
-    Ok(Answer::Pending)
+    Ok(EnrollmentResponse::Pending)
 }
 
 /// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last

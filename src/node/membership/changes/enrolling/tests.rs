@@ -9,7 +9,8 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::Proposal;
 use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{Caller, Config, Lane, Limits, NotReady, Partitioning, Request};
+use crate::node::tests::start_with_replicas;
+use crate::node::{Caller, Lane, Limits, NotReady, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
@@ -27,46 +28,51 @@ fn token() -> [u8; 32] {
     token_key().public_key().as_ref().try_into().unwrap()
 }
 
-fn order(cluster: &mut Cluster<KeyValue>, order: &Order) -> Answer {
+fn order(cluster: &mut Cluster<KeyValue>, order: &EnrollmentRequest) -> EnrollmentResponse {
     loop {
         let request = NodeRequest::Enroll(order.clone()).into();
         let Reply::Answer { answer, .. } = cluster.ask(cluster.leader(), Caller::Operator, request) else {
             panic!("rejected")
         };
         match extension::decode(&answer).unwrap() {
-            Answer::Pending => cluster.pass(SECOND / 100),
-            answer @ (Answer::Done
-            | Answer::Refused(_)
-            | Answer::Admitted(..)
-            | Answer::Tokens(_)
-            | Answer::Uncertified(_)
-            | Answer::Preview(_)
-            | Answer::NeedsProof) => return answer,
+            EnrollmentResponse::Pending => cluster.pass(SECOND / 100),
+            answer @ (EnrollmentResponse::Done
+            | EnrollmentResponse::Refused(_)
+            | EnrollmentResponse::Admitted(..)
+            | EnrollmentResponse::Tokens(_)
+            | EnrollmentResponse::Uncertified(_)
+            | EnrollmentResponse::Preview(_)
+            | EnrollmentResponse::NeedsProof) => return answer,
         }
     }
 }
 
-fn create() -> Order {
-    Order::Change(Change::Create { key: token(), authority: [0; 20], uses: 2, lifetime: SECOND * 100 })
+fn create() -> EnrollmentRequest {
+    EnrollmentRequest::Change(Change::Create {
+        key: token(),
+        authority: [0; 20],
+        uses: 2,
+        lifetime: SECOND * 100,
+    })
 }
 
 fn with_token() -> Cluster<KeyValue> {
     let mut cluster = Cluster::form(vec![KeyValue::default(); 3]);
-    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+    assert_eq!(order(&mut cluster, &create()), EnrollmentResponse::Done);
     cluster
 }
 
 /// Returns the ID of the newcomer with this key, at the address of this node.
-fn admit(cluster: &mut Cluster<KeyValue>, key: u8, at: u64) -> Result<u64, Answer> {
+fn admit(cluster: &mut Cluster<KeyValue>, key: u8, at: u64) -> Result<u64, EnrollmentResponse> {
     let address = format!("node{at}:9093").parse().unwrap();
-    let newcomer = Newcomer { token: token(), key: [key; 32], address, replaces: None };
+    let newcomer = JoiningNode { token: token(), key: [key; 32], address, replaces: None };
     let proof = token_key().sign(&newcomer.statement()).as_ref().to_vec();
-    let answer = order(cluster, &Order::AdmitProved(newcomer, proof));
-    if let Answer::Admitted(node, ..) = answer { Ok(node.value()) } else { Err(answer) }
+    let answer = order(cluster, &EnrollmentRequest::AdmitProved(newcomer, proof));
+    if let EnrollmentResponse::Admitted(node, ..) = answer { Ok(node.value()) } else { Err(answer) }
 }
 
-fn refused(reason: fn(String) -> JoinRefusal) -> Result<u64, Answer> {
-    Err(Answer::Refused(reason(token_id(&token()))))
+fn refused(reason: fn(String) -> JoinRefusal) -> Result<u64, EnrollmentResponse> {
+    Err(EnrollmentResponse::Refused(reason(token_id(&token()))))
 }
 
 #[test]
@@ -116,7 +122,7 @@ fn member_is_replaced_only_after_silence_timeout() {
     let former = NodeId::new(if cluster.leader() == 3 { 2 } else { 3 }).unwrap();
     assert_eq!(
         admit(&mut cluster, 1, former.value()),
-        Err(Answer::Refused(JoinRefusal::StillAnswers(former)))
+        Err(EnrollmentResponse::Refused(JoinRefusal::StillAnswers(former)))
     );
     cluster.stop(former.value());
     cluster.pass(SECOND * 3);
@@ -153,15 +159,15 @@ fn pending(cluster: &Cluster<KeyValue>) -> Vec<String> {
 fn admission_is_corrected_until_its_node_has_started() {
     let mut cluster = with_token();
     let (address, replaces) = ("node7:9093".parse().unwrap(), Some(id(33)));
-    let preview = Order::Preview(Newcomer { token: token(), key: [1; 32], address, replaces });
-    assert_eq!(order(&mut cluster, &preview), Answer::Refused(JoinRefusal::NoSuchNode(id(33))));
+    let preview = EnrollmentRequest::Preview(JoiningNode { token: token(), key: [1; 32], address, replaces });
+    assert_eq!(order(&mut cluster, &preview), EnrollmentResponse::Refused(JoinRefusal::NoSuchNode(id(33))));
     assert_eq!(admit(&mut cluster, 1, 7), Ok(4));
     let former = lose_a_follower(&mut cluster);
     let expected = format!("node 4 at node{former}:9093, replacing node {former}, waits for its certificate");
     assert_eq!(pending(&cluster), [expected]);
     cluster.start(4, KeyValue::default()).unwrap();
     cluster.pass(SECOND * 5);
-    assert_eq!(admit(&mut cluster, 1, 7), Err(Answer::Refused(JoinRefusal::KeyUsed(id(4)))));
+    assert_eq!(admit(&mut cluster, 1, 7), Err(EnrollmentResponse::Refused(JoinRefusal::KeyUsed(id(4)))));
     cluster.pass(silence() * 2);
     assert_eq!((voters(&cluster), pending(&cluster)), (vec![1, 5 - former, 4], vec![]));
 }
@@ -209,11 +215,6 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     assert!(cluster.nodes[&4].cx.cluster_state.enrollment().admissions.is_empty());
 }
 
-fn start_with_replicas(cluster: &mut Cluster<KeyValue>, node: u64) {
-    let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
-    cluster.start_with(config, KeyValue::default()).unwrap();
-}
-
 fn create_topic(cluster: &mut Cluster<KeyValue>, name: &str, nodes: &[u64]) {
     let (name, retention, replicas) =
         (name.to_owned(), Retention::default(), u16::try_from(nodes.len()).unwrap());
@@ -236,7 +237,7 @@ fn with_replicas() -> Cluster<KeyValue> {
     cluster.pass(SECOND);
     let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
     assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
-    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+    assert_eq!(order(&mut cluster, &create()), EnrollmentResponse::Done);
     cluster
 }
 
@@ -286,18 +287,18 @@ fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
 #[test]
 fn the_leader_checks_the_proof_of_the_token_itself() {
     let mut cluster = with_token();
-    let newcomer = |key| Newcomer {
+    let newcomer = |key| JoiningNode {
         token: token(),
         key: [key; 32],
         address: "node9:9093".parse().unwrap(),
         replaces: None,
     };
-    assert_eq!(order(&mut cluster, &Order::Admit(newcomer(1))), Answer::NeedsProof);
+    assert_eq!(order(&mut cluster, &EnrollmentRequest::Admit(newcomer(1))), EnrollmentResponse::NeedsProof);
     let of_another = token_key().sign(&newcomer(2).statement()).as_ref().to_vec();
     for proof in [Vec::new(), vec![0; 64], of_another] {
         assert_eq!(
-            order(&mut cluster, &Order::AdmitProved(newcomer(1), proof)),
-            Answer::Refused(JoinRefusal::Forged)
+            order(&mut cluster, &EnrollmentRequest::AdmitProved(newcomer(1), proof)),
+            EnrollmentResponse::Refused(JoinRefusal::Forged)
         );
     }
     assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
