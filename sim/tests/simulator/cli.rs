@@ -43,13 +43,27 @@ fn an_edited_scenario_loads_and_a_misspelt_field_is_reported() {
 
 #[test]
 fn a_closed_pipe_does_not_change_the_exit_code() {
-    for arguments in ["run --seed 3", "stores --seed 1 --narrate", "stores --seed 2 --narrate"] {
+    let narrated = ["stores --seed 1 --narrate", "stores --seed 2 --narrate", "replicas --narrate", "swim --narrate"];
+for (arguments, code) in narrated.map(|line| (line, 0)).into_iter().chain([("run --seed 3", 0), ("replay absent", 2)]) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-sim"));
+command.env("RUST_LOG", "warn").stderr(writer.try_clone().expect("a pipe"));
         let status = command.args(arguments.split(' ')).stdout(writer).status().expect("it runs");
-        assert_eq!(status.code(), Some(0), "{arguments}");
+        assert_eq!(status.code(), Some(code), "{arguments}");
     }
+}
+
+#[test]
+fn component_worlds_share_their_flags_and_keep_the_released_ones() {
+    for world in ["replicas", "stores", "groups", "load", "links", "swim"] {
+        let (code, text, _) = sim(&[world, "--from", "2", "--seeds", "1", "--jobs", "1"]);
+        assert!(code == Some(0) && text.contains("1 seeds in"), "{world}: {text}");
+        assert_eq!(sim(&[world, "--seeds", "0"]).0, Some(2), "{world}");
+    }
+    assert!(sim(&["swim", "--chaos", "2"]).1.starts_with("2 seeds in"));
+    assert!(sim(&["swim", "--hunt", "2"]).1.starts_with(r#"{"seeds":2,"#));
+    assert!(sim(&["groups", "--hunt", "--seeds", "2"]).1.starts_with(r#"{"seeds":2,"#));
 }
 
 #[test]
