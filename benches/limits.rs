@@ -28,6 +28,7 @@ use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{BIRTH, Entry, HardState, Snapshot};
 use rivven_cluster::session::{Applied, ClusterTime, Proposal};
 use rivven_cluster::state_machine::StateMachine as _;
@@ -399,8 +400,4 @@ fn head(what: &impl Debug) -> String {
     let _ = write!(head, "{what:?}");
     let is_name = |letter: &char| letter.is_alphanumeric() || *letter == '(';
     head.0.chars().take_while(is_name).collect::<String>().replace('(', " ")
-}
-
-fn to_usize(size: u64) -> usize {
-    usize::try_from(size).expect("it fits")
 }

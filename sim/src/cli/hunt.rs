@@ -127,9 +127,7 @@ pub fn one_by_one(from: u64, seeds: u64, play: impl Fn(u64) -> Option<String>) -
         rule: found.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),
         seconds: began.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
-        shrink_seconds: 0.0,
-        faults: None,
-        scenario: None,
+        ..HuntResult::default()
     };
     println!("{}", serde_json::to_string(&catch).map_err(|error| error.to_string())?);
     Ok(catch.seed.is_none())

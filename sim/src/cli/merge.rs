@@ -15,9 +15,7 @@ pub struct Arguments {
 /// Combines the shards, and evaluates them as one sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let read = |path: &PathBuf| {
-        let place = path.display();
-        let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {place}: {error}"))?;
-        Shard::parse(&text).map_err(|error| format!("{place}: {error}"))
+        Shard::parse(&super::read(path)?).map_err(|error| format!("{}: {error}", path.display()))
     };
     let shards = arguments.files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let count = shards.len();

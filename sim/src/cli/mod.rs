@@ -49,9 +49,24 @@ pub fn load(path: &Path) -> Result<Scenario, String> {
     Ok(scenario)
 }
 
+/// Reads a text file.
+pub fn read(path: &Path) -> Result<String, String> {
+    std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
 /// Writes a text to a file.
 pub fn save(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+/// Writes a file and creates its directory. An unchanged file keeps its timestamp, so cargo does not rebuild it.
+fn write_if_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    if std::fs::read(path).is_ok_and(|found| found == bytes) {
+        return Ok(());
+    }
+    let folder = path.parent().unwrap_or(Path::new("."));
+    let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, bytes));
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 /// Formats the `--without` and `--ignore` flags for a replay command.
@@ -64,9 +79,4 @@ pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
 pub fn replay(scenario: &Scenario) -> String {
     let (seed, world) = (scenario.seed, scenario.world);
     format!("cargo run --release --bin rivven-sim -- run --seed {seed} --world {world}")
-}
-
-/// Reads a file of the project.
-pub fn read(path: &Path) -> Result<String, String> {
-    std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }

@@ -90,12 +90,10 @@ fn build(commit: &str) -> Result<Release, String> {
             .map_err(|error| format!("cannot create {}: {error}", tree.display()))?;
         check_out(root, commit, &tree)?;
     }
-    write(&folder.join("Cargo.toml"), MANIFEST)?;
-    write(
-        &folder.join("examples/released_node/main.rs"),
-        include_str!("../../examples/released_node/main.rs"),
-    )?;
-    write(&folder.join("src/cluster/releases/protocol.rs"), include_str!("../cluster/releases/protocol.rs"))?;
+    let write = |file: &str, text: &str| super::write_if_new(&folder.join(file), text.as_bytes());
+    write("Cargo.toml", MANIFEST)?;
+    write("examples/released_node/main.rs", include_str!("../../examples/released_node/main.rs"))?;
+    write("src/cluster/releases/protocol.rs", include_str!("../cluster/releases/protocol.rs"))?;
     if !folder.join("Cargo.lock").exists() {
         std::fs::copy(tree.join("Cargo.lock"), folder.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
@@ -148,15 +146,6 @@ fn check_out(root: &Path, commit: &str, tree: &Path) -> Result<(), String> {
     }
     let text = String::from_utf8_lossy(&done.stderr).into_owned();
     Err(format!("git has no commit {commit}; fetch the whole history: {text}"))
-}
-
-fn write(path: &Path, text: &str) -> Result<(), String> {
-    if std::fs::read_to_string(path).is_ok_and(|found| found == text) {
-        return Ok(());
-    }
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, text));
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 fn succeed(command: &mut Command) -> Result<(), String> {

@@ -13,6 +13,39 @@ use super::rule::{Rule, Verdict, broken};
 /// Maximum number of steps for one register.
 const STEPS_MAX: u64 = 300_000;
 
+/// An operation on one register, with its result if that is known.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RegisterCall {
+    /// Name of the register.
+    pub key: String,
+    /// The operation.
+    pub action: RegisterAction,
+}
+
+/// An operation on a register.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum RegisterAction {
+    /// Reads the value.
+    Read {
+        /// Result, once it is known: the value, or `None` if there is none.
+        found: Option<Option<String>>,
+    },
+    /// Sets the value.
+    Write {
+        /// New value.
+        value: String,
+    },
+    /// Sets the value if the current one is as expected.
+    CompareAndSet {
+        /// Expected current value.
+        expected: Option<String>,
+        /// New value.
+        value: String,
+        /// Whether the value was set, once that is known.
+        stored: Option<bool>,
+    },
+}
+
 /// The search gave up, so the history of this register is neither accepted nor rejected.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Undecided {
@@ -170,39 +203,6 @@ fn explain(action: &RegisterAction, before: &State) -> Option<State> {
             fits.then(|| if stores { Some(value.clone()) } else { before.clone() })
         }
     }
-}
-
-/// An operation on one register, with its result if that is known.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct RegisterCall {
-    /// Name of the register.
-    pub key: String,
-    /// The operation.
-    pub action: RegisterAction,
-}
-
-/// An operation on a register.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum RegisterAction {
-    /// Reads the value.
-    Read {
-        /// Result, once it is known: the value, or `None` if there is none.
-        found: Option<Option<String>>,
-    },
-    /// Sets the value.
-    Write {
-        /// New value.
-        value: String,
-    },
-    /// Sets the value if the current one is as expected.
-    CompareAndSet {
-        /// Expected current value.
-        expected: Option<String>,
-        /// New value.
-        value: String,
-        /// Whether the value was set, once that is known.
-        stored: Option<bool>,
-    },
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use rivven_sim::scenario::kind::FIRST_SHORT;
 use super::joined::{Change, VARIABLE, join};
 use super::list::{Mutant, Stage, find};
 use crate::cli::hunt::HuntResult;
-use crate::cli::{read, save};
+use crate::cli::{read, save, write_if_new};
 
 /// Parts of the source tree that are copied.
 const COPIED: &[&str] = &[
@@ -51,6 +51,48 @@ const UNOPTIMIZED: [&str; 4] = [
     "--config",
     "profile.dev.package.rivven-sim.opt-level=0",
 ];
+
+/// The arguments of `mutants`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
+    #[arg(long, value_name = "FILE")]
+    pub(super) file: Option<PathBuf>,
+    /// Test only the mutant with this ID; may be repeated.
+    #[arg(long, value_name = "ID")]
+    pub(super) only: Vec<String>,
+    /// Maximum number of seeds for each mutant.
+    #[arg(long, default_value_t = 1000)]
+    pub(super) seeds: u64,
+    /// Maximum number of runs to spend on shrinking; 0 disables shrinking, which is much faster.
+    #[arg(long, default_value_t = 300)]
+    pub(super) runs: u64,
+    /// Source tree to copy. The default is the tree from which this binary was built.
+    #[arg(long, value_name = "DIR")]
+    pub(super) tree: Option<PathBuf>,
+    /// Show which mutants escape detection if one kind of fault in their shrunk plan is left out.
+    #[arg(long)]
+    pub(super) ablate: bool,
+    /// Skip the control run without mutants. Use this if the tree has just passed its tests.
+    #[arg(long)]
+    pub(super) without_control: bool,
+    /// Use a release build, which takes longer to compile but pays off for many mutants.
+    #[arg(long)]
+    pub(super) release: bool,
+    /// Show the CPU time needed to detect each mutant, and its distribution. Runs each search on one thread.
+    #[arg(long)]
+    pub(super) cost: bool,
+    /// Write each shrunk scenario to this directory.
+    #[arg(long, value_name = "DIR")]
+    pub(super) plans: Option<PathBuf>,
+}
+
+/// Result for one mutant.
+pub(super) struct Verdict {
+    pub(super) catch: HuntResult,
+    /// Whether it was still found without each kind of fault.
+    pub(super) ablated: BTreeMap<FaultKind, bool>,
+}
 
 impl Stage {
     /// Returns how many seeds of this world count as one, since they are short.
@@ -422,57 +464,6 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
         std::fs::remove_file(to).map_err(in_words)?;
     }
     write_if_new(to, &std::fs::read(from).map_err(in_words)?)
-}
-
-fn write_if_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    if std::fs::read(path).is_ok_and(|found| found == bytes) {
-        return Ok(());
-    }
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, bytes));
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
-}
-
-/// The arguments of `mutants`.
-#[derive(clap::Args)]
-pub struct Arguments {
-    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
-    #[arg(long, value_name = "FILE")]
-    pub(super) file: Option<PathBuf>,
-    /// Test only the mutant with this ID; may be repeated.
-    #[arg(long, value_name = "ID")]
-    pub(super) only: Vec<String>,
-    /// Maximum number of seeds for each mutant.
-    #[arg(long, default_value_t = 1000)]
-    pub(super) seeds: u64,
-    /// Maximum number of runs to spend on shrinking; 0 disables shrinking, which is much faster.
-    #[arg(long, default_value_t = 300)]
-    pub(super) runs: u64,
-    /// Source tree to copy. The default is the tree from which this binary was built.
-    #[arg(long, value_name = "DIR")]
-    pub(super) tree: Option<PathBuf>,
-    /// Show which mutants escape detection if one kind of fault in their shrunk plan is left out.
-    #[arg(long)]
-    pub(super) ablate: bool,
-    /// Skip the control run without mutants. Use this if the tree has just passed its tests.
-    #[arg(long)]
-    pub(super) without_control: bool,
-    /// Use a release build, which takes longer to compile but pays off for many mutants.
-    #[arg(long)]
-    pub(super) release: bool,
-    /// Show the CPU time needed to detect each mutant, and its distribution. Runs each search on one thread.
-    #[arg(long)]
-    pub(super) cost: bool,
-    /// Write each shrunk scenario to this directory.
-    #[arg(long, value_name = "DIR")]
-    pub(super) plans: Option<PathBuf>,
-}
-
-/// Result for one mutant.
-pub(super) struct Verdict {
-    pub(super) catch: HuntResult,
-    /// Whether it was still found without each kind of fault.
-    pub(super) ablated: BTreeMap<FaultKind, bool>,
 }
 
 #[cfg(test)]

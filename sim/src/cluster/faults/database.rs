@@ -7,8 +7,9 @@ use super::operations::Plan;
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{OnDisk, Program};
 use crate::cluster::scenario::kind::Kind;
-use crate::cluster::scenario::shape::{Shape, pick};
+use crate::cluster::scenario::shape::Shape;
 use crate::kit::faults::{Fault, FaultKind, Substitute, Window};
+use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 3000;

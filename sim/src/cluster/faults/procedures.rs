@@ -14,6 +14,7 @@ use crate::cluster::scenario::conditions::{Program, RecordLimits};
 use crate::cluster::scenario::kind::VARIANTS;
 use crate::cluster::scenario::shape::{NEVER, Shape, Store};
 use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::choice::below;
 
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MAX: u64 = 90_000;
@@ -61,8 +62,7 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
     // Full disks and a divergence need a period without other faults, which would leave too few of them.
     let mut kinds: Vec<FaultKind> = KINDS[..7].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
-        let place = plan.stream.below(to_u64(kinds.len()));
-        kinds.remove(to_usize(place));
+        kinds.remove(below(plan.stream, kinds.len()));
     }
     kinds.into_iter().for_each(|kind| plan.maintain(kind));
 }

@@ -9,7 +9,8 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 
 use super::conditions::{RecordLimits, Rest, Traffic};
-use super::shape::{Shape, pick};
+use super::shape::Shape;
+use crate::kit::runtime::choice::pick;
 
 /// The lowest and the highest value that a run gives to each knob.
 const KNOBS: [(Knob, u64, u64); 22] = [

@@ -15,7 +15,7 @@ use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::partition::planner::steps;
 use rivven_cluster::partition::replicas;
-use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Flow, Timing};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::swim;
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::conditions::{OnDisk, Program, RecordLimits, Rest};
 use super::kind::{Kind, VARIANTS};
 pub use crate::kit::faults::NODES_MAX_LARGE;
+use crate::kit::runtime::choice::pick;
 
 /// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
 pub(crate) const RETRIES_WITHIN: Duration = Duration::from_secs(4);
@@ -722,9 +723,4 @@ mod limits {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-pub(crate) fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
-    let length = to_u64(values.len());
-    &values[to_usize(stream.below(length))]
 }

@@ -16,10 +16,11 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 pub use super::busy_disk::{DiskFaults, Loss};
-use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
+use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
 pub use crate::kit::faults::Cut;
+use crate::kit::runtime::choice::below;
 
 /// A command to the device.
 #[derive(Clone, Debug)]

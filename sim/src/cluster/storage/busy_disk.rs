@@ -5,11 +5,11 @@
 //! process may have finished a part of one write. What a power loss leaves of unsynced writes is decided by the
 //! [`Contents`].
 
-use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::Cut;
 use crate::kit::faults::Fault;
+pub use crate::kit::runtime::choice::below;
 
 /// The contents of a disk, and of the page cache above it. Copies are made often, so they share their bytes.
 pub trait Contents: Clone + Default {
@@ -123,12 +123,6 @@ impl<C: Contents> BusyDisk<C> {
         change(&mut self.settled);
         change(&mut self.now);
     }
-}
-
-/// Draws a number below `bound`.
-pub fn below(random: &mut Stream, bound: usize) -> usize {
-    let bound = to_u64(bound);
-    to_usize(random.below(bound))
 }
 
 /// Current faults of a device.

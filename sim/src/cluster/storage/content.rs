@@ -5,6 +5,12 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+/// Unit in which a disk writes.
+pub const SECTOR_BYTES: usize = 512;
+
+/// Unit in which Linux caches and writes.
+pub const PAGE_BYTES: usize = 4096;
+
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 /// Bytes of a file.
@@ -118,19 +124,13 @@ fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
     (begin - first..end - first, begin - range.start..end - range.start)
 }
 
-/// Unit in which a disk writes.
-pub const SECTOR_BYTES: usize = 512;
-
-/// Unit in which Linux caches and writes.
-pub const PAGE_BYTES: usize = 4096;
-
 #[cfg(test)]
 mod tests {
     use rivven_cluster::primitives::to_usize;
     use rivven_cluster::rng::Seed;
 
     use super::*;
-    use crate::cluster::storage::busy_disk::below;
+    use crate::kit::runtime::choice::below;
 
     #[test]
     fn content_behaves_like_plain_bytes_and_clones_are_isolated() {

@@ -15,9 +15,10 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::{Cut, DiskFaults, Loss};
-use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
+use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
+use crate::kit::runtime::choice::below;
 
 /// Error number of the system for data that a disk cannot read.
 const EIO: i32 = 5;

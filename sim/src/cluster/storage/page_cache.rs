@@ -15,8 +15,8 @@ use rivven_cluster::rng::Stream;
 
 pub use super::content::{PAGE_BYTES, SECTOR_BYTES};
 use crate::cluster::storage::block_device::{Cut, Loss};
-use crate::cluster::storage::busy_disk::below;
 use crate::cluster::storage::content::Content;
+use crate::kit::runtime::choice::below;
 
 /// A file on a disk, with its cached pages.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

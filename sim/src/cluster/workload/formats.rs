@@ -21,6 +21,12 @@ const TRANSACTION: u8 = 0xc1;
 /// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
 pub(super) const UNMODELLED: &str = "atomic key";
 
+/// Format of the opaque batches. Their bytes are encoded records.
+pub(super) const FORMAT: u8 = 7;
+
+/// Name of the group.
+pub(crate) const GROUP: &str = "workers";
+
 /// Checks whether a command is a transaction of this workload that the model executes.
 pub fn is_transaction(command: &[u8]) -> bool {
     command.first() == Some(&TRANSACTION)
@@ -38,9 +44,6 @@ pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
     codec::decode(command.get(1..).filter(|_| is_transaction(command))?).ok()
 }
 
-/// Format of the opaque batches. Their bytes are encoded records.
-pub(super) const FORMAT: u8 = 7;
-
 /// Decodes the bytes of a batch of either kind.
 pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
     records::decode(
@@ -49,9 +52,6 @@ pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
     )
     .ok()
 }
-
-/// Name of the group.
-pub(crate) const GROUP: &str = "workers";
 
 #[cfg(test)]
 mod tests {

@@ -27,7 +27,7 @@ use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 use crate::cluster::checkers::{Delivery, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::scenario::shape::pick;
+use crate::kit::runtime::choice::pick;
 
 /// Time that a member has for the records of a partition that it must give up.
 const HAND_OVER: Duration = Duration::from_millis(800);

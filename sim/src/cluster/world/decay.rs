@@ -8,6 +8,9 @@ use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use super::listing::Listing;
 use crate::cluster::storage::folder::SimFolder;
 
+/// Size of a log segment in bytes: small, so that a run fills many segments.
+pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;
+
 /// Damage that a disk may suffer.
 pub(super) struct Decay {
     segment: String,
@@ -64,6 +67,3 @@ pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner
 fn resume(folder: &SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
     SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})
 }
-
-/// Size of a log segment in bytes: small, so that a run fills many segments.
-pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;

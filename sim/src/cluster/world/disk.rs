@@ -47,6 +47,20 @@ pub(super) struct BatchDisk {
     disk_faults: DiskFaults,
 }
 
+/// The device of a database.
+#[derive(Default)]
+pub(super) struct DatabaseDisk {
+    pub(super) device: Device,
+    /// Whether a state machine has ever kept a database on it.
+    pub(super) is_used: bool,
+    /// Whether a fault explains an error of the database since it was opened.
+    pub(super) may_fail: bool,
+    /// Whether a sync may have failed, after which the page cache can hide that the disk lacks some pages.
+    pub(super) may_be_corrupt: bool,
+    /// Whether it may still hold the database of another cluster.
+    pub(super) may_be_foreign: bool,
+}
+
 impl NodeDisk {
     pub(super) fn new(store: Store) -> NodeDisk {
         let log = match store {
@@ -259,7 +273,7 @@ impl NodeDisk {
     }
 
     /// Empties the disk, except for the database.
-    pub(super) fn empty_log(&mut self) -> bool {
+    fn empty_log(&mut self) -> bool {
         let held = self.image();
         self.replace(held.emptied());
         !held.is_empty()
@@ -364,8 +378,10 @@ impl NodeDisk {
         }
     }
 
-    /// Sets the active disk faults.
-    pub(super) fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
+    /// Changes the active disk faults.
+    pub(super) fn change_faults(&mut self, change: impl FnOnce(&mut DiskFaults)) {
+        let mut disk_faults = self.disk_faults();
+        change(&mut disk_faults);
         self.database.set_faults(disk_faults);
         match &mut self.log {
             LogDisk::Batches(disk) => disk.disk_faults = disk_faults,
@@ -422,18 +438,4 @@ impl BatchDisk {
         self.keep(&batch);
         InterruptedWrite::Kept
     }
-}
-
-/// The device of a database.
-#[derive(Default)]
-pub(super) struct DatabaseDisk {
-    pub(super) device: Device,
-    /// Whether a state machine has ever kept a database on it.
-    pub(super) is_used: bool,
-    /// Whether a fault explains an error of the database since it was opened.
-    pub(super) may_fail: bool,
-    /// Whether a sync may have failed, after which the page cache can hide that the disk lacks some pages.
-    pub(super) may_be_corrupt: bool,
-    /// Whether it may still hold the database of another cluster.
-    pub(super) may_be_foreign: bool,
 }

@@ -93,6 +93,18 @@ pub(super) trait Stored: Send {
     fn set_disk_faults(&mut self, disk_faults: DiskFaults);
 }
 
+/// What happened to the write in progress when the process ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum InterruptedWrite {
+    /// No write was in progress.
+    Idle,
+    /// The write is durable, but the node was not notified.
+    Kept,
+    /// The write is lost, whole or in part. `shows` is set if the loss is typical for this way to end the process
+    /// (see [`Loss::shows`](crate::cluster::storage::block_device::Loss::shows)).
+    Lost { shows: bool },
+}
+
 pub(super) struct StoredDisk<M: Medium> {
     medium: M,
     store: Option<M::Store>,
@@ -517,16 +529,4 @@ impl Image {
             Image::Files(_) => Image::Files(folder::Image::default()),
         }
     }
-}
-
-/// What happened to the write in progress when the process ended.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum InterruptedWrite {
-    /// No write was in progress.
-    Idle,
-    /// The write is durable, but the node was not notified.
-    Kept,
-    /// The write is lost, whole or in part. `shows` is set if the loss is typical for this way to end the process
-    /// (see [`Loss::shows`](crate::cluster::storage::block_device::Loss::shows)).
-    Lost { shows: bool },
 }

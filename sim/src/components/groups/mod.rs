@@ -50,28 +50,6 @@ marks! {
     Left "a member left in order",
 }
 
-struct World {
-    now: u64,
-    random: Stream,
-    narrates: bool,
-    has_failures: bool,
-    /// Whether programs commit a result with each record.
-    commits_results: bool,
-    /// Events of members, by their sessions.
-    queue: Queue<(LogIndex, Event)>,
-    map: KeyValue,
-    index: LogIndex,
-    sessions: BTreeSet<LogIndex>,
-    keys: GroupKeys,
-    topic: TopicId,
-    partitions: BTreeMap<u32, Partition>,
-    members: BTreeMap<LogIndex, Member>,
-    /// Records that programs have finished, or whose results were committed.
-    done: BTreeSet<Bytes>,
-    may_repeat: BTreeSet<Bytes>,
-    marks: Counts,
-}
-
 /// The world of one consumer group.
 pub struct Groups;
 
@@ -105,6 +83,55 @@ impl Component for Groups {
         let violation = caught(|| world.run()).err();
         Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
     }
+}
+
+struct World {
+    now: u64,
+    random: Stream,
+    narrates: bool,
+    has_failures: bool,
+    /// Whether programs commit a result with each record.
+    commits_results: bool,
+    /// Events of members, by their sessions.
+    queue: Queue<(LogIndex, Event)>,
+    map: KeyValue,
+    index: LogIndex,
+    sessions: BTreeSet<LogIndex>,
+    keys: GroupKeys,
+    topic: TopicId,
+    partitions: BTreeMap<u32, Partition>,
+    members: BTreeMap<LogIndex, Member>,
+    /// Records that programs have finished, or whose results were committed.
+    done: BTreeSet<Bytes>,
+    may_repeat: BTreeSet<Bytes>,
+    marks: Counts,
+}
+
+struct Member {
+    group: Group,
+    /// Token and reader of each partition.
+    readers: BTreeMap<u32, (LogIndex, Reader)>,
+    partitions: u32,
+    is_working: bool,
+    is_leaving: bool,
+    paused_until: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Requests that reach the map, and the end of the session there.
+    Query(Query),
+    Transact(Transaction),
+    Expire,
+    /// A reader, with its token, sends its next request.
+    Read(u32, LogIndex),
+    Input(GroupInput),
+    /// The program has processed these records.
+    Worked(GroupRecords),
+    /// The member learns that its session has ended.
+    Expired,
+    Leave,
+    Tick,
 }
 
 impl World {
@@ -241,33 +268,6 @@ fn decode<T: DeserializeOwned>(answer: &[u8]) -> T {
     kv::decode_answer(answer)
         .expect("the map has encoded it")
         .expect("the map accepts all requests of members")
-}
-
-struct Member {
-    group: Group,
-    /// Token and reader of each partition.
-    readers: BTreeMap<u32, (LogIndex, Reader)>,
-    partitions: u32,
-    is_working: bool,
-    is_leaving: bool,
-    paused_until: u64,
-}
-
-#[derive(Clone, Debug)]
-enum Event {
-    /// Requests that reach the map, and the end of the session there.
-    Query(Query),
-    Transact(Transaction),
-    Expire,
-    /// A reader, with its token, sends its next request.
-    Read(u32, LogIndex),
-    Input(GroupInput),
-    /// The program has processed these records.
-    Worked(GroupRecords),
-    /// The member learns that its session has ended.
-    Expired,
-    Leave,
-    Tick,
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@ use core::time::Duration;
 use rivven_cluster::id::{NodeEpoch, NodeId};
 use rivven_cluster::partition::metadata::{FenceReason, NodeState};
 use rivven_cluster::partition::replica::io::Acks;
-use rivven_cluster::primitives::{to_u64, to_usize};
 
 use super::marks::Mark;
 use super::step::host_of;
 use super::world::{FACTOR, Packet, World};
+use crate::kit::runtime::choice::below;
 
 /// Number of rounds. In each one, all nodes sync and fetch, and all messages arrive.
 const ROUNDS: u64 = 80;
@@ -55,8 +55,7 @@ impl World {
 
     /// Crashes a node for good in one run of three, if it is not needed.
     fn lose_a_node(&mut self) {
-        let hosts = to_u64(self.hosts.len());
-        let host = to_usize(self.draws.below(hosts));
+        let host = below(&mut self.draws, self.hosts.len());
         if self.draws.chance(1, 3) {
             self.lose(host);
         }

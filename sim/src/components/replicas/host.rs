@@ -86,7 +86,7 @@ impl Log {
 }
 
 /// Returns the values of the records in a batch.
-pub(super) fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
+fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
     let value = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
     records.chunks_exact(RECORD).map(value)
 }

@@ -7,11 +7,12 @@ use rivven_cluster::id::{NodeId, Offset, RequestId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, NodeState};
 use rivven_cluster::partition::replica::Produce;
 use rivven_cluster::partition::replica::io::{Acks, Answer};
-use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::time::WallSeconds;
 
 use super::marks::Mark;
 use super::world::{FACTOR, Packet, PendingProduce, World};
+use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum length of a log. In short logs, more events concern the same records.
 const LOG_MAX: u64 = 14;
@@ -23,8 +24,7 @@ const DUPLICATES_MAX: usize = 12;
 impl World {
     /// Applies one random event.
     pub(super) fn step(&mut self) {
-        let hosts = to_u64(self.hosts.len());
-        let host = to_usize(self.draws.below(hosts));
+        let host = below(&mut self.draws, self.hosts.len());
         match self.draws.below(100) {
             0..=10 => self.produce_somewhere(host),
             11..=34 => self.fetch(host),
@@ -110,8 +110,7 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let on_way = to_u64(self.wire.len());
-        let place = to_usize(self.draws.below(on_way));
+        let place = below(&mut self.draws, self.wire.len());
         let comes_again = self.draws.chance(1, 5);
         let packet = if comes_again { self.wire[place].clone() } else { self.wire.swap_remove(place) };
         let packet = packet.into_inner();
@@ -125,8 +124,7 @@ impl World {
             self.deliver(packet);
         }
         while self.wire.len() > WIRE_MAX {
-            let on_way = to_u64(self.wire.len());
-            let place = to_usize(self.draws.below(on_way));
+            let place = below(&mut self.draws, self.wire.len());
             self.wire.swap_remove(place);
         }
     }
@@ -214,8 +212,7 @@ impl World {
         if news == 0 || self.hosts[host].session.is_none() {
             return;
         }
-        let more =
-            usize::try_from(self.draws.between(1, u64::try_from(news).expect("a few") + 1)).expect("a few");
+        let more = 1 + below(&mut self.draws, news);
         self.marks.add(Mark::ViewsSkipped, u64::from(more > 1));
         let seen = self.hosts[host].seen + more;
         self.observe(host, seen);
@@ -280,12 +277,9 @@ impl World {
         let epoch = record.epoch;
         let others: Vec<NodeId> =
             record.in_sync.iter().copied().filter(|node| record.leader != Some(*node)).collect();
-        let election = match others.len() {
-            0 => Election::Preferred,
-            count => {
-                let bound = to_u64(count);
-                Election::Designated(others[to_usize(self.draws.below(bound))])
-            }
+        let election = match others.as_slice() {
+            [] => Election::Preferred,
+            others => Election::Designated(*pick(&mut self.draws, others)),
         };
         let partition = self.partition;
         let _ = self.commit_metadata(Command::ElectLeader { partition, epoch, election });
@@ -307,8 +301,8 @@ impl World {
         }
         let mut target: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         for place in 0..usize::from(FACTOR) {
-            let rest = to_u64(target.len() - place);
-            target.swap(place, place + to_usize(self.draws.below(rest)));
+            let other = place + below(&mut self.draws, target.len() - place);
+            target.swap(place, other);
         }
         target.truncate(FACTOR.into());
         let done = self.commit_metadata(Command::StartReassignment { partition, epoch, target });

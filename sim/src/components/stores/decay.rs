@@ -13,11 +13,11 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::marks::Mark;
 use super::process::difference;
-use crate::cluster::storage::busy_disk::below;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::resumed::has_extents;
 use crate::cluster::storage::suite::{Life, SEGMENT_BYTES, Step, carry_out, owner};
 use crate::components;
+use crate::kit::runtime::choice::below;
 
 /// Number of processes in a run.
 const PROCESSES: u64 = 6;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::{SegmentStorage, SnapshotSaver, Storage, StorageError};
 use rivven_cluster::node::{Durable, WriteBatch};
-use rivven_cluster::primitives::{lock, to_usize};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::{Seed, Stream};
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,6 +18,7 @@ use crate::cluster::storage::resumed::with_batches;
 use crate::cluster::storage::suite::{Life, SEGMENT_BYTES, Step, owner};
 use crate::components;
 use crate::kit::faults::Cut;
+use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::turns::Turns;
 
 /// Number of processes in a run.
@@ -94,7 +95,7 @@ impl Processes {
         let longest = 1 << choices.between(3, 12);
         let faults = ProcessFaults {
             ends_after: choices.between(1, longest + 1),
-            cut: [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered][to_usize(choices.below(4))],
+            cut: *pick(choices, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
             fails_after: choices.chance(1, 4).then(|| choices.between(1, 400)),
             drops_pages: choices.chance(1, 2),
             choices: self.seed.stream("fate", number),

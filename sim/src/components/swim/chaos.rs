@@ -25,6 +25,7 @@ use super::theory::is_whole;
 use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
 use crate::components::Component;
 pub use crate::components::Outcome;
+use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
 /// Duration of the faults.
@@ -208,7 +209,7 @@ fn part(seed: u64, trace: &mut u64) -> Option<String> {
 /// Applies one random fault or event.
 fn happen(world: &mut World, draws: &mut Stream) {
     let slots = world.slots();
-    let member = usize::try_from(draws.below(u64::try_from(slots).expect("a few"))).expect("a slot");
+    let member = below(draws, slots);
     let is_up = world.swim(member).is_some();
     match draws.below(12) {
         0 if member >= 3 => world.crash(member),

@@ -21,8 +21,7 @@ const MERGE_MAX: Duration = Duration::from_secs(90);
 const FETCH_MAX: Duration = Duration::from_secs(6);
 
 fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
-    let wide = |n| to_u64(n);
-    to_usize(draws.between(wide(low), wide(high)))
+    to_usize(draws.between(to_u64(low), to_u64(high)))
 }
 
 /// Starts two or three groups that cannot reach each other, with one DNS name as their seed. They must merge.

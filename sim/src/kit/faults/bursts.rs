@@ -16,6 +16,7 @@ use rivven_cluster::rng::Stream;
 
 use super::WorldKind;
 use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::choice::pick;
 
 /// Time of the first fault, in milliseconds. By then a cluster has usually formed.
 const QUIET_START: u64 = 1500;
@@ -55,11 +56,6 @@ pub(crate) struct Plan {
     damaged: BTreeSet<u64>,
     /// Maximum number of voters that operators remove or demote.
     taken: usize,
-}
-
-/// Returns the size of the largest minority of the founders that remain when `taken` of them are removed or demoted.
-pub(crate) fn minority(founders: u64, taken: usize) -> usize {
-    to_usize(founders).saturating_sub(taken + 1) / 2
 }
 
 impl Plan {
@@ -103,7 +99,7 @@ impl Plan {
 
     /// Adds one fault, or the same fault for several nodes at once.
     pub(crate) fn add_some(&mut self, stream: &mut Stream, kinds: &[FaultKind], now: u64, until: u64) {
-        let kind = kinds[index(stream, kinds.len())];
+        let kind = *pick(stream, kinds);
         let several = self.nodes > 1 && stream.chance(1, 6);
         let count = if several { stream.between(2, self.nodes + 1) } else { 1 };
         for node in subset(stream, self.nodes, count) {
@@ -254,6 +250,11 @@ impl Plan {
     }
 }
 
+/// Returns the size of the largest minority of the founders that remain when `taken` of them are removed or demoted.
+pub(crate) fn minority(founders: u64, taken: usize) -> usize {
+    to_usize(founders).saturating_sub(taken + 1) / 2
+}
+
 /// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
 ///
 /// Faults of the same kind may overlap if they hit different nodes.
@@ -273,11 +274,6 @@ fn stops_process(kind: FaultKind) -> bool {
     let loses_power = matches!(kind, PowerLoss | TornWrites | ReorderedWrites);
     loses_power
         || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause | WrongProgram)
-}
-
-fn index(stream: &mut Stream, length: usize) -> usize {
-    let length = to_u64(length);
-    to_usize(stream.below(length))
 }
 
 /// Draws `size` different nodes.

@@ -182,8 +182,8 @@ pub enum WorldKind {
     Turmoil,
 }
 
-impl core::fmt::Display for WorldKind {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+impl fmt::Display for WorldKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             WorldKind::Pure => "pure",
             WorldKind::Turmoil => "turmoil",

@@ -19,6 +19,9 @@ pub use self::effects::Effects;
 pub use self::kind::{FaultKind, WorldKind};
 pub use self::network::{Damage, Fate, Host, NetworkFaults};
 
+/// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
+pub const NODES_MAX_LARGE: u64 = 60;
+
 /// A fault. Nodes are numbered from 1, shares are per thousand, and times are in milliseconds.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -544,6 +547,3 @@ pub enum Cut {
     /// The power fails, and any subset of the unsynced writes survives.
     Reordered,
 }
-
-/// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
-pub const NODES_MAX_LARGE: u64 = 60;

@@ -8,6 +8,54 @@ use rivven_cluster::swim;
 /// Maximum length of a text, in bytes.
 pub(super) const TEXT_MAX: usize = 400;
 
+/// Kind of an event. The page has a symbol for each.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Kind {
+    /// A process starts.
+    Start,
+    /// A process ends.
+    End,
+    /// A node gets an input that is not a message.
+    Input,
+    /// A timer of a node fires.
+    Timeout,
+    /// A node returns an output that is not a message.
+    Output,
+    /// A message is sent.
+    Sent,
+    /// A message arrives.
+    Arrived,
+    /// The outcome of a client's command is known.
+    Outcome,
+    /// A fault begins or ends.
+    Fault,
+}
+
+impl Kind {
+    /// Names of the kinds on the page, in the order of their numbers.
+    pub(super) const NAMES: [&'static str; 9] =
+        ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
+
+    pub(super) fn name(self) -> &'static str {
+        Kind::NAMES[self.number()]
+    }
+
+    /// Returns the index of the kind in [`Kind::NAMES`].
+    pub(super) fn number(self) -> usize {
+        match self {
+            Kind::Start => 0,
+            Kind::End => 1,
+            Kind::Input => 2,
+            Kind::Timeout => 3,
+            Kind::Output => 4,
+            Kind::Sent => 5,
+            Kind::Arrived => 6,
+            Kind::Outcome => 7,
+            Kind::Fault => 8,
+        }
+    }
+}
+
 /// Formats a value with `Debug`, and truncates the text to a limited length.
 pub fn brief(value: &impl Debug) -> String {
     cut(format!("{value:?}"), TEXT_MAX)
@@ -57,54 +105,6 @@ fn datagram(bytes: &[u8]) -> String {
     let kind = swim::Kind::of_datagram(bytes);
     let kind = kind.map_or_else(|| "datagram".to_owned(), |kind| format!("{kind:?}"));
     format!("{kind}, {} bytes", bytes.len())
-}
-
-/// Kind of an event. The page has a symbol for each.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
-    /// A process starts.
-    Start,
-    /// A process ends.
-    End,
-    /// A node gets an input that is not a message.
-    Input,
-    /// A timer of a node fires.
-    Timeout,
-    /// A node returns an output that is not a message.
-    Output,
-    /// A message is sent.
-    Sent,
-    /// A message arrives.
-    Arrived,
-    /// The outcome of a client's command is known.
-    Outcome,
-    /// A fault begins or ends.
-    Fault,
-}
-
-impl Kind {
-    /// Names of the kinds on the page, in the order of their numbers.
-    pub(super) const NAMES: [&'static str; 9] =
-        ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
-
-    pub(super) fn name(self) -> &'static str {
-        Kind::NAMES[self.number()]
-    }
-
-    /// Returns the index of the kind in [`Kind::NAMES`].
-    pub(super) fn number(self) -> usize {
-        match self {
-            Kind::Start => 0,
-            Kind::End => 1,
-            Kind::Input => 2,
-            Kind::Timeout => 3,
-            Kind::Output => 4,
-            Kind::Sent => 5,
-            Kind::Arrived => 6,
-            Kind::Outcome => 7,
-            Kind::Fault => 8,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 
 /// A kind of decision.
@@ -75,6 +76,24 @@ impl Choices {
         let seed = self.seed;
         self.streams.entry((draw, key)).or_insert_with(|| seed.stream(draw.name(), key))
     }
+}
+
+/// Draws an index from `0..bound`.
+///
+/// # Panics
+///
+/// If `bound` is zero.
+pub fn below(stream: &mut Stream, bound: usize) -> usize {
+    to_usize(stream.below(to_u64(bound)))
+}
+
+/// Draws one of the values.
+///
+/// # Panics
+///
+/// If `values` is empty.
+pub fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
+    &values[below(stream, values.len())]
 }
 
 #[cfg(test)]

@@ -7,9 +7,10 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Condvar, Mutex};
 
-use rivven_cluster::primitives::{lock, to_u64, to_usize, unpoisoned};
+use rivven_cluster::primitives::{lock, unpoisoned};
 use rivven_cluster::rng::Stream;
 
+use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
 std::thread_local! {
@@ -40,8 +41,8 @@ struct State {
 impl State {
     /// Gives the turn to a random thread. Returns whether it was given to another one than `own`.
     fn next(&mut self, own: u64) -> bool {
-        let place = self.choices.below(to_u64(self.threads.len()));
-        let next = self.threads.iter().nth(to_usize(place));
+        let place = below(&mut self.choices, self.threads.len());
+        let next = self.threads.iter().nth(place);
         self.running = next.copied().unwrap_or_default();
         self.running != own
     }

@@ -34,6 +34,15 @@ use super::{each_seed, jobs_flag, value};
 use crate::kit::report::Picture;
 use crate::kit::rule::Rule;
 
+/// Number of parts into which an interval is divided.
+pub const PIECES: u32 = 4;
+
+/// Width of the plot in characters.
+const WIDTH: u64 = 50;
+
+/// Maximum number of events that are described.
+const EVENTS_MAX: usize = 40;
+
 /// Parameters of the search.
 #[derive(Clone, Debug)]
 pub struct Question {
@@ -79,9 +88,6 @@ impl FromArgMatches for Question {
     }
 }
 
-/// Number of parts into which an interval is divided.
-pub const PIECES: u32 = 4;
-
 /// Number of runs that break the rule when their random draws change at this time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Share {
@@ -90,11 +96,6 @@ pub struct Share {
     /// Number of failing runs.
     pub failed: u64,
 }
-
-/// Width of the plot in characters.
-const WIDTH: u64 = 50;
-/// Maximum number of events that are described.
-const EVENTS_MAX: usize = 40;
 
 /// Result of the search.
 #[derive(Clone, Debug)]

@@ -113,6 +113,51 @@ pub struct ReplicaState {
     pub min_in_sync: usize,
 }
 
+/// An answer that a producer or a consumer received.
+#[derive(Clone, Debug)]
+pub enum ClientResponse {
+    /// A batch is acknowledged: it is on every replica in sync.
+    Acknowledged {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset of the first record of the batch.
+        first: Offset,
+        /// Producer ID and sequence number of the batch.
+        stamp: Stamp,
+    },
+    /// A consumer has read committed batches.
+    Read {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset that the consumer asked for.
+        from: Offset,
+        /// The batches that it received.
+        batches: Vec<Batch>,
+    },
+    /// A record is committed.
+    Record {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset of the record.
+        offset: Offset,
+        /// Value of the record.
+        value: Bytes,
+    },
+    /// The record with this value was not written, and never will be.
+    Unwritten(Bytes),
+    /// Retention has deleted the records before an offset.
+    Trimmed {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// That offset.
+        start: Offset,
+    },
+    /// The log of a partition lacks records that a consumer has read.
+    Diverged(PartitionId),
+    /// The offsets of two acknowledged records are not in the order in which their producer has sent them.
+    Reordered(PartitionId),
+}
+
 /// The committed records of a partition.
 #[derive(Clone, Default)]
 struct Committed {
@@ -599,51 +644,6 @@ fn who_commits(
 fn places(log: &Log<()>) -> BTreeMap<Offset, BatchMeta> {
     let place = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
     log.batches().map(|batch| (batch.first, place(batch))).collect()
-}
-
-/// An answer that a producer or a consumer received.
-#[derive(Clone, Debug)]
-pub enum ClientResponse {
-    /// A batch is acknowledged: it is on every replica in sync.
-    Acknowledged {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset of the first record of the batch.
-        first: Offset,
-        /// Producer ID and sequence number of the batch.
-        stamp: Stamp,
-    },
-    /// A consumer has read committed batches.
-    Read {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset that the consumer asked for.
-        from: Offset,
-        /// The batches that it received.
-        batches: Vec<Batch>,
-    },
-    /// A record is committed.
-    Record {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset of the record.
-        offset: Offset,
-        /// Value of the record.
-        value: Bytes,
-    },
-    /// The record with this value was not written, and never will be.
-    Unwritten(Bytes),
-    /// Retention has deleted the records before an offset.
-    Trimmed {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// That offset.
-        start: Offset,
-    },
-    /// The log of a partition lacks records that a consumer has read.
-    Diverged(PartitionId),
-    /// The offsets of two acknowledged records are not in the order in which their producer has sent them.
-    Reordered(PartitionId),
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use rivven_cluster::time::WallSeconds;
 pub(crate) use self::rigs::SEGMENT_BYTES;
 pub use self::rigs::{RedbRig, SegmentRig};
 
-use crate::cluster::storage::busy_disk::below;
+use crate::kit::runtime::choice::below;
 
 /// A test fixture that opens a store on a simulated disk and injects faults into that disk.
 pub trait Rig: Sized {
@@ -324,28 +324,15 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
         if let Step::Write(batch) = &step {
             after.apply(batch);
         }
-        let mut place = 0;
-        loop {
-            let copy = rig.copy();
-            let mut store = copy.open().expect("a sound disk");
-            copy.settle();
-            carry_out(&mut store, &step).expect("a sound disk");
-            if place >= copy.cuts() {
-                break;
-            }
+        at_each_cut(&rig, &step, |copy, store, place| {
             copy.cut(place, &mut random);
             drop(store);
             let mut store = copy.open().unwrap_or_else(|error| panic!("cut {place} of {step:?}: {error}"));
             let found = store.recover().expect("it was opened");
             assert!(found == before || found == after, "cut {place} of {step:?}: {found:?}");
             copy.settle();
-            goes_on(&copy, store, &step, found == after, life.clone());
-            place += 1;
-        }
-        let mut store = rig.open().expect("a sound disk");
-        carry_out(&mut store, &step).expect("a sound disk");
-        drop(store);
-        rig.settle();
+            goes_on(copy, store, &step, found == after, life.clone());
+        });
         life.done(&step);
     }
 }
@@ -386,26 +373,31 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
     let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
-        let mut place = 0;
-        loop {
-            let copy = rig.copy();
-            let mut store = copy.open().expect("a sound disk");
-            copy.settle();
-            carry_out(&mut store, &step).expect("a sound disk");
-            if place >= copy.cuts() {
-                break;
-            }
+        at_each_cut(&rig, &step, |copy, store, place| {
             copy.kill(place, &mut random);
             drop(store);
-            stays(&copy, &mut random, &format!("killed at {place} of {step:?}"));
-            place += 1;
-        }
-        let mut store = rig.open().expect("a sound disk");
-        carry_out(&mut store, &step).expect("a sound disk");
-        drop(store);
-        rig.settle();
+            stays(copy, &mut random, &format!("killed at {place} of {step:?}"));
+        });
         life.done(&step);
     }
+}
+
+/// Calls `interrupt` for each point at which the step can be cut, on a copy of the disk. Then completes it on `rig`.
+fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
+    for place in 0.. {
+        let copy = rig.copy();
+        let mut store = copy.open().expect("a sound disk");
+        copy.settle();
+        carry_out(&mut store, step).expect("a sound disk");
+        if place >= copy.cuts() {
+            break;
+        }
+        interrupt(&copy, store, place);
+    }
+    let mut store = rig.open().expect("a sound disk");
+    carry_out(&mut store, step).expect("a sound disk");
+    drop(store);
+    rig.settle();
 }
 
 /// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.

@@ -11,11 +11,10 @@ use rivven_cluster::partition::metadata::{
 };
 use rivven_cluster::partition::planning;
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 pub(super) use self::requests::administer;
-use crate::cluster::scenario::shape::pick;
+use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum number of topics, besides the large one.
 const TOPICS_MAX: u64 = 3;
@@ -30,9 +29,7 @@ pub(crate) const FIRST_TOPIC: &str = "topic-0";
 
 /// Draws the next command for a cluster with this metadata.
 pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
-    let count = to_u64(metadata.partitions());
-    let place = to_usize(choices.below(count.max(1)));
-    let found = metadata.all_partitions().nth(place);
+    let found = metadata.all_partitions().nth(below(choices, metadata.partitions().max(1)));
     match choices.below(16) {
         0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
         3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
@@ -57,7 +54,7 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
         }
         10 | 11 => reassign(metadata, found?, choices),
         12 => {
-            let (node, record) = metadata.nodes().nth(usize::try_from(choices.below(8)).ok()?)?;
+            let (node, record) = metadata.nodes().nth(below(choices, 8))?;
             let weight = u32::try_from(choices.between(1, 4)).ok()?;
             Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
         }
@@ -92,8 +89,7 @@ fn draw_replicas(choices: &mut Stream) -> usize {
 }
 
 fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
-    let length = u64::try_from(nodes.len()).ok().filter(|length| *length > 0)?;
-    nodes.get(usize::try_from(choices.below(length)).ok()?).copied()
+    (!nodes.is_empty()).then(|| *pick(choices, nodes))
 }
 
 fn create(metadata: &Metadata, name: String, choices: &mut Stream) -> Option<Command> {
@@ -159,8 +155,7 @@ pub fn move_replicas(metadata: &Metadata, choices: &mut Stream) -> Option<Comman
     let moving: Vec<PartitionId> = moving.map(|(id, _)| id).collect();
     let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
     let some = if moving.is_empty() || choices.chance(1, 3) { all } else { moving };
-    let place = choices.below(u64::try_from(some.len()).ok()?.max(1));
-    let id = *some.get(usize::try_from(place).ok()?)?;
+    let id = *some.get(below(choices, some.len().max(1)))?;
     reassign(metadata, (id, metadata.partition(id)?), choices)
 }
 

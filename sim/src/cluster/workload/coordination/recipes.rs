@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::checkers::{Observation, Rule, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::scenario::shape::pick;
 use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use crate::kit::runtime::choice::pick;
 
 /// Name of the lock, the election, the semaphore and the service.
 pub(super) const NAME: &str = "work";

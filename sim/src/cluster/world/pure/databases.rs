@@ -15,7 +15,7 @@ use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::world::disk::DatabaseDisk;
 use crate::kit::faults::{FaultKind, Substitute, Window};
 use crate::kit::runtime::MILLISECOND;
-use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::choice::{Draw, pick};
 
 /// Number of calls that clients have made in another cluster.
 const FOREIGN_CALLS: u64 = 60;
@@ -66,7 +66,7 @@ impl<A: Application> World<A> {
         let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
         let Ok(mut machine) = disk.open(&self.app, 1) else { return Content::default() };
         let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
-        let stride = *crate::cluster::scenario::shape::pick(choices, &[1, 1000]);
+        let stride = *pick(choices, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
             if let Call::Command(command) =
                 self.app.call(&mut memory, Ticket { client: 1, operation }, choices)

@@ -9,6 +9,9 @@ use rivven_cluster::swim::{CallId, Question};
 
 use crate::cluster::world::names::Address;
 
+/// Number of the first client of a program. The clients of the application have lower numbers.
+pub(super) const FIRST_CLIENT: u64 = 2000;
+
 /// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
@@ -131,6 +134,3 @@ impl Attempt {
         self.request << 16 | self.number
     }
 }
-
-/// Number of the first client of a program. The clients of the application have lower numbers.
-pub(super) const FIRST_CLIENT: u64 = 2000;

@@ -3,7 +3,7 @@
 use super::World;
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::stored::InterruptedWrite;
@@ -104,11 +104,11 @@ impl<A: Application> World<A> {
             Fault::SlowSync { node, most } => self.host(*node).slow = Some((*most, place)),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.disk_faults(*node, |disk| window.fault.switch(disk, true, seed));
+                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
                 let by = self.choices.choose(Draw::Fault, window.id * 10_000, 64) + 1;
-                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
+                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(by));
             }
             Fault::Ailment { node, what } => self.begin_ailment(place, *node, *what),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
@@ -162,10 +162,10 @@ impl<A: Application> World<A> {
             Fault::SlowSync { node, .. } => self.host(*node).slow = None,
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.disk_faults(*node, |disk| window.fault.switch(disk, false, seed));
+                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, false, seed));
             }
             Fault::Misdirection { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);
+                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = None);
                 if self.effects.had(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.end_process(*node, Cut::Killed);
@@ -186,13 +186,6 @@ impl<A: Application> World<A> {
         if let Some(window) = matching.rfind(|window| window.begins <= now) {
             self.effects.count(window.id, kind);
         }
-    }
-
-    fn disk_faults(&mut self, node: u64, change: impl FnOnce(&mut DiskFaults)) {
-        let disk = &mut self.host(node).disk;
-        let mut disk_faults = disk.disk_faults();
-        change(&mut disk_faults);
-        disk.set_disk_faults(disk_faults);
     }
 
     /// Restarts a node with the program of another application. Its log must name its own, or nothing could tell them apart.

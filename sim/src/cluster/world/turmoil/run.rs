@@ -22,7 +22,7 @@ use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
-use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Copy;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::default_app::DefaultApp;
@@ -68,6 +68,18 @@ enum Change {
     Copies,
     Begins,
     Ends,
+}
+
+/// Progress of the operator's action.
+#[derive(Default)]
+pub(super) struct Operation {
+    /// Whether the forced recovery has started. It does only if the survivor is a member.
+    pub(super) has_begun: bool,
+    pub(super) backup: Option<Copy>,
+    /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
+    pub(super) founder: Option<usize>,
+    /// Whether the operator has checked that the cluster has formed.
+    pub(super) has_checked: bool,
 }
 
 pub(super) struct Run<A> {
@@ -323,11 +335,11 @@ where
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.disk_faults(*node, |disk| window.fault.switch(disk, true, seed));
+                lock(&self.hardware(*node).disk).change_faults(|disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
                 let by = self.shared.seed.stream("misdirection", window.id).between(1, 65);
-                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
+                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = Some(by));
             }
             // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
             _ => self.begin_operation(sim, place, &window.fault),
@@ -354,10 +366,10 @@ where
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.disk_faults(*node, |disk| window.fault.switch(disk, false, seed));
+                lock(&self.hardware(*node).disk).change_faults(|disk| window.fault.switch(disk, false, seed));
             }
             Fault::Misdirection { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);
+                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = None);
                 if lock(&self.shared.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, Cut::Killed);
@@ -366,13 +378,6 @@ where
             }
             _ => self.end_operation(sim, window),
         }
-    }
-
-    fn disk_faults(&self, node: u64, change: impl FnOnce(&mut DiskFaults)) {
-        let mut disk = lock(&self.hardware(node).disk);
-        let mut disk_faults = disk.disk_faults();
-        change(&mut disk_faults);
-        disk.set_disk_faults(disk_faults);
     }
 
     fn count_effect(&self, node: u64, kind: FaultKind) {
@@ -456,16 +461,4 @@ fn switches(faults: &[Window]) -> Vec<Switch> {
     switches.reverse();
     switches.sort_by_key(|switch| Reverse(switch.at));
     switches
-}
-
-/// Progress of the operator's action.
-#[derive(Default)]
-pub(super) struct Operation {
-    /// Whether the forced recovery has started. It does only if the survivor is a member.
-    pub(super) has_begun: bool,
-    pub(super) backup: Option<Copy>,
-    /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
-    pub(super) founder: Option<usize>,
-    /// Whether the operator has checked that the cluster has formed.
-    pub(super) has_checked: bool,
 }

@@ -2,7 +2,8 @@
 
 use rivven_cluster::partition::metadata::{Command, Election};
 
-use super::stage::{LAG, Stage, WriteOutcome, id};
+use super::stage::{LAG, Stage, WriteOutcome};
+use crate::cluster::world::identities::node_id;
 
 fn sorted(mut nodes: Vec<u64>) -> Vec<u64> {
     nodes.sort_unstable();
@@ -103,7 +104,7 @@ pub(super) fn no_complete_replica_is_left(stage: &mut Stage) {
     let record = stage.record();
     assert_eq!((record.leader, record.in_sync.len(), record.eligible.len()), (None, 0, 0));
     let (partition, epoch) = (stage.partition(), record.epoch);
-    let election = Election::Unclean(id(2));
+    let election = Election::Unclean(node_id(2));
     assert!(stage.commit_metadata(Command::ElectLeader { partition, epoch, election }));
     assert!(stage.leader() == Some(2) && stage.record().is_recovering);
     stage.pass(LAG);
@@ -118,7 +119,7 @@ pub(super) fn fewer_in_sync_needed(stage: &mut Stage) {
     stage.flow();
     stage.fence(2);
     stage.fence(3);
-    assert_eq!(stage.record().eligible, [id(3)]);
+    assert_eq!(stage.record().eligible, [node_id(3)]);
     stage.needs_in_sync(1);
     assert_eq!(stage.record().eligible.len(), 0);
     stage.hear(1);

@@ -11,6 +11,7 @@ use rivven_cluster::primitives::to_usize;
 
 pub(super) use super::super::world::Packet;
 use super::super::world::{SETTINGS, World};
+use crate::cluster::world::identities::node_id;
 use crate::components::shared::Shared;
 
 /// Time after which a lagging replica is removed from the ISR.
@@ -45,10 +46,6 @@ pub struct Stage {
 
 fn place(node: u64) -> usize {
     to_usize(node - 1)
-}
-
-pub(super) fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("a node")
 }
 
 impl Stage {
@@ -114,7 +111,7 @@ impl Stage {
     /// Elects a node as leader of the partition.
     pub(super) fn elect(&mut self, node: u64) {
         let (partition, epoch) = (self.world.partition, self.record().epoch);
-        let election = Election::Designated(id(node));
+        let election = Election::Designated(node_id(node));
         assert!(
             self.commit_metadata(Command::ElectLeader { partition, epoch, election }),
             "{node} can be elected"
@@ -123,7 +120,7 @@ impl Stage {
 
     pub(super) fn move_to(&mut self, nodes: &[u64]) {
         let (partition, epoch) = (self.world.partition, self.record().epoch);
-        let target = nodes.iter().map(|node| id(*node)).collect();
+        let target = nodes.iter().map(|node| node_id(*node)).collect();
         assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
     }
 
@@ -141,9 +138,12 @@ impl Stage {
     }
 
     pub(super) fn shut_down(&mut self, node: u64) {
-        let record = self.world.metadata.node(id(node)).expect("it is registered");
+        let record = self.world.metadata.node(node_id(node)).expect("it is registered");
         let (epoch, seen) = (record.epoch, record.changed);
-        assert!(self.commit_metadata(Command::BeginShutdown { node: id(node), epoch, seen }), "it may stop");
+        assert!(
+            self.commit_metadata(Command::BeginShutdown { node: node_id(node), epoch, seen }),
+            "it may stop"
+        );
     }
 
     pub(super) fn fence(&mut self, node: u64) {
@@ -155,7 +155,7 @@ impl Stage {
     }
 
     pub(super) fn session(&self, node: u64) -> NodeEpoch {
-        self.world.metadata.node(id(node)).expect("it is registered").epoch
+        self.world.metadata.node(node_id(node)).expect("it is registered").epoch
     }
 
     /// Crashes a process. Its disk keeps what was synced.

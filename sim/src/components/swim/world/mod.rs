@@ -26,6 +26,7 @@ use rivven_cluster::time::Instant;
 
 pub use self::setting::Setting;
 use self::timers::Timers;
+use crate::kit::runtime::choice::below;
 use crate::kit::runtime::event_queue::Queue;
 
 thread_local! {
@@ -593,11 +594,8 @@ impl World {
         let mut bytes = bytes;
         if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
             // A malicious member can corrupt only its own messages, because of its certificate.
-            let at = self.network.below(to_u64(bytes.len()));
-            if let Some(byte) = bytes.get_mut(to_usize(at)) {
-                *byte ^= 1 << self.network.below(8);
-                self.has_forged = true;
-            }
+            let at = below(&mut self.network, bytes.len());
+            bytes[at] ^= 1 << self.network.below(8);
         }
         let via = self.slots[member].address;
         self.push(self.now + latency, MemberEvent::Datagram { member: other, from, via, bytes });
