@@ -37,15 +37,20 @@ impl<S> Node<S> {
         if !self.cx.outputs.is_empty() || self.cx.jobs.has_waiting() || self.halted.is_some() {
             return None;
         }
-        let raft = match &self.cx.raft {
-            Some(raft) => Some(raft.image()?),
-            None => None,
-        };
-        Some(Image { cx: self.cx.copy_with(raft), state: self.state.clone() })
+Image::of(&self.cx, &self.state)
     }
 }
 
 impl Image {
+    /// Not generic, so that the code that clones the parts is compiled only once.
+    fn of(cx: &Context, state: &State) -> Option<Image> {
+        let raft = match &cx.raft {
+            Some(raft) => Some(raft.image()?),
+            None => None,
+        };
+        Some(Image { cx: cx.copy_with(raft), state: state.clone() })
+    }
+
     /// Restores the node from the image.
     ///
     /// `state_machine` must be in the same state as the original node's state machine was when the image was taken.
@@ -55,9 +60,14 @@ impl Image {
     /// May panic if the image was deserialized from bytes that no node produced.
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
+let (cx, state) = self.into_parts();
+Node { cx, state, host: Host::new(state_machine), halted: None }
+}
+
+fn into_parts(self) -> (Context, State) {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
-        Node { cx: cx.copy_with(raft), state, host: Host::new(state_machine), halted: None }
+        (cx.copy_with(raft), state)
     }
 
     /// Returns the ID of the node.

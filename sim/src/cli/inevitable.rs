@@ -51,8 +51,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let question = inevitable::Question { ignored, ..arguments.search.clone() };
     // A panic leaves no end time, so the time of the last event is used.
     let end = Duration::from_micros(lock(&picture).last_at());
-    let app = || DefaultApp::new(&scenario.shape);
-    let answer = inevitable::ask(&scenario, &app, violation.rule, end, &question);
+    let answer = inevitable::ask_built_in(&scenario, violation.rule, end, &question);
     print!("{}", answer.to_text(&lock(&picture)));
     Ok(true)
 }

@@ -166,12 +166,11 @@ impl<M: StateMachine> Process<M> {
         let Program::Present(node) = &mut self.program else { return 0 };
         let Some(image) = node.image() else { return 0 };
         let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
-        let written = codec::encode(&image);
-        let image: Image = codec::decode_state(&written).expect("what was written can be read");
-        **node = image.restore(machine);
+        let written = encode_image(&image);
+**node = decode_image(&written).restore(machine);
         self.held.attach(node);
         let again = node.image().expect("a restored node has nothing to say");
-        assert_eq!(codec::encode(&again), written, "a restored node has the same image");
+        assert_eq!(encode_image(&again), written, "a restored node has the same image");
         written.len()
     }
 
@@ -449,4 +448,15 @@ fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: b
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");
     Some(machine.with_records_of(node.state_machine()))
+}
+
+// Outside of the generic code, these two are not compiled again for each application.
+#[inline(never)]
+fn encode_image(image: &Image) -> Vec<u8> {
+    codec::encode(image)
+}
+
+#[inline(never)]
+fn decode_image(bytes: &[u8]) -> Image {
+    codec::decode_state(bytes).expect("what was written can be read")
 }
