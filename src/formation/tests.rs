@@ -42,6 +42,13 @@ fn identify(machine: &mut Formation, at: u64, id: u64) -> Vec<Output> {
     handle(machine, Input::Identified { name: peer(at), node: node(id) })
 }
 
+fn fresh_with_identified_peers() -> Formation {
+    let mut machine = start(FormationState::Fresh);
+    identify(&mut machine, 2, 2);
+    identify(&mut machine, 3, 3);
+    machine
+}
+
 /// A fresh peer names the voters 1, 2 and 3.
 fn hear(machine: &mut Formation, from: u64, standing: FormationState) -> Vec<Output> {
     let names = (standing == FormationState::Fresh).then(|| set(&[1, 2, 3]));
@@ -60,9 +67,7 @@ fn node_pledges_after_every_peer_reports_it_is_not_formed() {
 
 #[test]
 fn wiped_node_never_pledges_even_with_all_peers_identified() {
-    let mut machine = start(FormationState::Fresh);
-    identify(&mut machine, 2, 2);
-    identify(&mut machine, 3, 3);
+    let mut machine = fresh_with_identified_peers();
     hear(&mut machine, 2, FormationState::Pledged(set(&[1, 2, 3])));
     let theirs = set(&[1, 2, 3]);
     let outputs = hear(&mut machine, 3, FormationState::Formed(theirs.clone()));
@@ -71,9 +76,7 @@ fn wiped_node_never_pledges_even_with_all_peers_identified() {
 
 #[test]
 fn node_does_not_pledge_if_peer_pledged_different_voters() {
-    let mut machine = start(FormationState::Fresh);
-    identify(&mut machine, 2, 2);
-    identify(&mut machine, 3, 3);
+    let mut machine = fresh_with_identified_peers();
     hear(&mut machine, 2, FormationState::Fresh);
     let (theirs, ours) = (set(&[3, 4]), set(&[1, 2, 3]));
     let refused = hear(&mut machine, 3, FormationState::Pledged(theirs.clone()));
@@ -82,9 +85,7 @@ fn node_does_not_pledge_if_peer_pledged_different_voters() {
 
 #[test]
 fn pledge_is_reported_only_when_durable() {
-    let mut machine = start(FormationState::Fresh);
-    identify(&mut machine, 2, 2);
-    identify(&mut machine, 3, 3);
+    let mut machine = fresh_with_identified_peers();
     hear(&mut machine, 2, FormationState::Fresh);
     hear(&mut machine, 3, FormationState::Fresh);
     let names = Some(set(&[1, 2, 3]));
@@ -160,9 +161,7 @@ fn rejected_founding_node_does_not_bootstrap_after_restart_without_peers() {
 
 #[test]
 fn a_node_does_not_pledge_before_every_peer_names_the_same_voters() {
-    let mut machine = start(FormationState::Fresh);
-    identify(&mut machine, 2, 2);
-    identify(&mut machine, 3, 3);
+    let mut machine = fresh_with_identified_peers();
     hear(&mut machine, 2, FormationState::Fresh);
     let say = |names| Input::Message {
         from: node(3),
@@ -227,9 +226,7 @@ fn damaged_node_never_bootstraps_and_must_be_readmitted() {
 #[test]
 fn peer_with_cluster_history_does_not_count_as_founding_node() {
     for past in [FormationState::Damaged, FormationState::Removed] {
-        let mut machine = start(FormationState::Fresh);
-        identify(&mut machine, 2, 2);
-        identify(&mut machine, 3, 3);
+        let mut machine = fresh_with_identified_peers();
         hear(&mut machine, 2, FormationState::Fresh);
         assert_eq!(hear(&mut machine, 3, past), []);
     }

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rivven_cluster::driver::Meter;
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::kv::KeyValue;
-use rivven_cluster::node::{Caller, Config, Gossip, Limits, Reply, Request};
+use rivven_cluster::node::{Caller, Config, Gossip, Reply, Request};
 use rivven_cluster::quic::{
     Authority, Credentials, DATAGRAM_MAX, Identity, NodeBuilder, RunningNode, SwimConfig, SwimNode,
     SwimNodeError,
 };
-use rivven_cluster::raft;
 use rivven_cluster::swim::{DialFailure, Event, Lifecycle, State, Timing};
 use tokio::time::{sleep, timeout};
 
@@ -222,21 +222,12 @@ async fn nodes_bound_to_a_wildcard_address_discover_their_reachable_address() {
             timing: Timing::LAN,
             datagram_max: DATAGRAM_MAX,
         };
-        let config = Config {
-            id,
-            address: names[index].clone(),
-            peers: [names[other].clone()].into(),
-            timing: raft::Timing::default(),
-            limits: Limits::default(),
-            flow: raft::Flow::default(),
-            votes: true,
-            gossip: Some(gossip),
-            partitioning: None,
-        };
+        let peers = [names[other].clone()].into();
+        let config = Config { gossip: Some(gossip), ..Config::new(id, names[index].clone(), peers) };
         let credentials = authority.issue(Identity { caller: Caller::Node(id), cluster }).unwrap();
         let bind = SocketAddr::from(([0, 0, 0, 0], ports[index].0));
         let launch = NodeBuilder::new(config, bind, folder.path().join(id.to_string()), credentials);
-        launch.start(KeyValue::default(), ()).unwrap()
+        launch.start(KeyValue::default(), Meter::default()).unwrap()
     };
     let nodes = [0, 1].map(launch);
     for (node, (_, port)) in nodes.iter().zip(ports) {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::commands::succeeds;
 use crate::support::{rivven, text};
 
 #[test]
@@ -41,8 +42,7 @@ fn write_config(folder: &Path, name: &str) -> String {
 fn certificates_are_made_for_a_cluster_and_checked_against_its_name() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().display().to_string();
-    let made = rivven(&["certs", "--cluster", "prod", "--out", &out, "--nodes", "1,2"]);
-    assert!(made.status.success(), "{}", text(&made.stderr));
+    succeeds(&["certs", "--cluster", "prod", "--out", &out, "--nodes", "1,2"]);
     for file in ["ca.pem", "ca.key", "node-1.pem", "node-2.key", "client.pem", "operator.key"] {
         assert!(folder.path().join(file).exists(), "{file}");
     }

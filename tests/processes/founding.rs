@@ -1,47 +1,32 @@
 //! Mistakes of an operator with the first node must not found a second cluster: real processes and files.
 
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::commands::{certs, send_signal};
+use crate::support::{Nodes, PATIENCE, text};
 
 const ALONE: &str = "  partitioning: { replication_factor: 1 }\n";
 
 impl Nodes {
     /// Waits until the `status` of a node is as `wanted`, and returns it.
     fn until_status(&self, node: u64, wanted: impl Fn(&Value) -> bool) -> Value {
-        let began = Instant::now();
-        loop {
-            let told = rivven(&["status", "--json", "--config", &self.config(node)]);
-            let status = serde_json::from_slice(&told.stdout).unwrap_or_default();
-            if wanted(&status) {
-                return status;
-            }
-            assert!(began.elapsed() < PATIENCE, "node {node}: {status:#}\n{}", text(&told.stderr));
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        self.until(&["status"], node, wanted)
     }
 
     /// Lets node 1 found a cluster alone, and nodes 2 and 3 join it.
     fn founded_by_one() -> Nodes {
         let mut nodes = Nodes::prepare("");
-        nodes.configure(1, &[]);
-        nodes.run(1);
+        nodes.run_with_peers(1, &[]);
         nodes.until_status(1, leads);
         for node in [2, 3] {
-            nodes.configure(node, &[1]);
-            nodes.run(node);
+            nodes.run_with_peers(node, &[1]);
             nodes.until_status(node, |status| voters(status).contains(&node));
         }
         nodes.until_status(2, |status| voters(status) == [1, 2, 3]);
         nodes
-    }
-
-    fn data_dir(&self, node: u64) -> std::path::PathBuf {
-        self.folder.path().join(format!("data-{node}"))
     }
 
     /// Runs a `topic` command on the cluster of a node.
@@ -52,8 +37,7 @@ impl Nodes {
 
     /// Starts a node that belongs to no cluster yet and lists no peers, so that it founds one.
     fn found_alone(&mut self, node: u64) {
-        self.configure(node, &[]);
-        self.run(node);
+        self.run_with_peers(node, &[]);
         self.until_status(node, leads);
         let began = Instant::now();
         while let Err(error) = self.write(&["create", "orders", "--partitions", "1"], node) {
@@ -83,12 +67,9 @@ fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
     for file in ["node-1.pem", "node-1.key"] {
         std::fs::remove_file(folder.join(file)).expect("it is ours");
     }
-    let made =
-        rivven(&["certs", "--cluster", "prod", "--out", &folder.display().to_string(), "--nodes", "1"]);
-    assert!(made.status.success(), "{}", text(&made.stderr));
+    certs(folder);
     for (signal, millis) in [("-STOP", 1500), ("-CONT", 30)] {
-        let sent = Command::new("kill").args([signal, &nodes.processes[&1].id().to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+        send_signal(nodes.processes[&1].id(), signal);
         std::thread::sleep(Duration::from_millis(millis));
     }
     assert_wiped_founder_is_rejected(nodes);
@@ -96,7 +77,7 @@ fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
 
 fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
     nodes.kill(1);
-    std::fs::remove_dir_all(nodes.data_dir(1)).expect("it is ours");
+    std::fs::remove_dir_all(nodes.data(1)).expect("it is ours");
     nodes.run(1);
     let refused = nodes.until_status(1, |status| !status["refusal"].is_null());
     assert!(refused["refusal"]["DiskWiped"].is_object(), "{refused:#}");
@@ -109,7 +90,7 @@ fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
 fn founding_node_without_peers_is_readmitted_after_disk_corruption() {
     let mut nodes = Nodes::founded_by_one();
     nodes.kill(1);
-    let log = std::fs::File::options().write(true).open(nodes.data_dir(1).join("log-0000000000000001"));
+    let log = std::fs::File::options().write(true).open(nodes.data(1).join("log-0000000000000001"));
     // In the middle of the first record, behind the header of 4096 bytes.
     log.and_then(|log| log.write_all_at(b"damage", 4110)).expect("it is ours");
     nodes.run(1);
@@ -125,8 +106,7 @@ fn cluster_bootstrapped_by_mistake_reports_it_and_yields_to_the_older_one() {
     std::thread::sleep(Duration::from_secs(2));
     nodes.found_alone(2);
     nodes.kill(2);
-    nodes.configure(2, &[1]);
-    nodes.run(2);
+    nodes.run_with_peers(2, &[1]);
     let is_told = |older: bool| {
         move |status: &Value| status["refusal"]["TwoClusters"]["is_older"].as_bool() == Some(older)
     };

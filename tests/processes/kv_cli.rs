@@ -1,7 +1,7 @@
 //! Keys, locks and elections by the command line: real processes, any bytes, and holders that are stopped and killed.
 
 use std::ffi::OsStr;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use rivven_cluster::client::{Queue, RECIPE_PREFIX};
 use serde_json::{Value, json};
 
+use crate::commands::{send_signal, succeeded, with_input};
 use crate::support::{Nodes, PATIENCE, rivven, text};
 use crate::waiting::until;
 
@@ -21,23 +22,14 @@ const VALUE: &[u8] = b"\x00\xff\r\n tab\t, and a newline at the end\n";
 
 /// Runs a command with any bytes as its arguments and input.
 fn run(nodes: &Nodes, arguments: &[&[u8]], input: &[u8]) -> Output {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
-        .args(arguments.iter().map(|argument| OsStr::from_bytes(argument)))
-        .args(["--config", &nodes.config(2)])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program runs");
-    process.stdin.take().expect("piped").write_all(input).expect("it reads");
-    process.wait_with_output().expect("it ends")
+    let config = nodes.config(2);
+    let arguments = arguments.iter().map(|argument| OsStr::from_bytes(argument));
+    with_input(arguments.chain(["--config", config.as_str()].map(OsStr::new)), input)
 }
 
 /// Runs a command that succeeds, and returns its output.
 fn kv(nodes: &Nodes, arguments: &[&str]) -> String {
-    let output = rivven(&[&["kv"][..], arguments, &["--config", &nodes.config(1)]].concat());
-    assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
-    text(&output.stdout)
+    nodes.shown(&[&["kv"][..], arguments].concat(), 1)
 }
 
 fn parse(json: &str) -> Value {
@@ -67,8 +59,7 @@ fn keys_and_values_are_bytes_and_changes_are_watched_in_order() {
 fn a_snapshot_is_taken_on_order(nodes: &Nodes) {
     let status = || parse(&text(&run(nodes, &[&b"status"[..], b"--json"], b"").stdout));
     let before = status()["machine"]["snapshot"].as_u64();
-    let taken = run(nodes, &[&b"snapshot"[..]], b"");
-    assert!(taken.status.success(), "{}", text(&taken.stderr));
+    succeeded(&run(nodes, &[&b"snapshot"[..]], b""));
     let machine = &status()["machine"];
     assert!(machine["snapshot"].as_u64() > before, "{machine}");
     assert_eq!((&machine["rules"]["name"], &machine["difference"]), (&json!("rivven/map"), &Value::Null));
@@ -197,8 +188,7 @@ impl Beside {
     }
 
     fn signal(&self, signal: &str) {
-        let sent = Command::new("kill").args([signal, &self.process.id().to_string()]).status();
-        assert!(sent.expect("there is a kill").success());
+        send_signal(self.process.id(), signal);
     }
 
     /// Waits until the process ends, and returns its exit code.

@@ -5,6 +5,7 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the tests use real files and time")]
 #![expect(clippy::unwrap_used, reason = "a test fails on anything unexpected")]
 
+mod commands;
 mod demo;
 mod examples;
 mod founding;

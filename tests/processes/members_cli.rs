@@ -1,10 +1,9 @@
 //! Changes of the membership by the command line, as an operator makes them: real processes, files and signals.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::commands::{send_signal, succeeded, succeeds, with_input};
+use crate::support::{Nodes, rivven, text};
 use crate::waiting::until;
 
 impl Nodes {
@@ -18,18 +17,10 @@ impl Nodes {
 
     /// Waits until node `by` considers node `of` to be in this state.
     fn until_held(&self, by: u64, of: u64, state: &str) {
-        let began = Instant::now();
-        loop {
-            let told = rivven(&["status", "--json", "--config", &self.config(by)]);
-            let json: serde_json::Value = serde_json::from_slice(&told.stdout).unwrap_or_default();
-            let members = json["gossip"]["members"].as_array().cloned().unwrap_or_default();
-            let held = members.iter().find(|member| member["node"] == of);
-            if held.is_some_and(|member| member["state"] == state) {
-                return;
-            }
-            assert!(began.elapsed() < PATIENCE, "{members:?}\n{}", text(&told.stderr));
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        self.until(&["status"], by, |status| {
+            let mut members = status["gossip"]["members"].as_array().into_iter().flatten();
+            members.find(|member| member["node"] == of).is_some_and(|member| member["state"] == state)
+        });
     }
 
     fn ends(&mut self, node: u64) -> Option<i32> {
@@ -51,8 +42,7 @@ fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
     nodes.until(&["member", "list"], 1, |members| voters(members) == [1, 2, 3] && members["leader"].is_u64());
 
     // A fourth node joins. It knows one address.
-    nodes.configure(4, &[2]);
-    nodes.run(4);
+    nodes.run_with_peers(4, &[2]);
     nodes.until(&["member", "list"], 4, |members| voters(members) == [1, 2, 3, 4]);
 
     // Only operators may change the membership.
@@ -67,8 +57,7 @@ fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
     assert!(text(&dead.stderr).contains("never used again"), "{}", text(&dead.stderr));
 
     // A node leaves on its own request, although it leads.
-    let left = rivven(&["leave", "--config", &nodes.config(4)]);
-    assert!(left.status.success(), "{}", text(&left.stderr));
+    succeeds(&["leave", "--config", &nodes.config(4)]);
     assert_eq!(nodes.ends(4), Some(0));
     nodes.until(&["member", "list"], 1, |members| voters(members) == [1, 2]);
 
@@ -82,19 +71,10 @@ fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
         Some(2),
         "--unsafe is required"
     );
-    let mut asked = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
-        .args(["recover", "--unsafe", "--config", &nodes.config(2)])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program runs");
-    asked.stdin.take().expect("piped").write_all(b"yes\n").expect("it listens");
-    let answer = asked.wait_with_output().expect("it ends");
+    let answer = with_input(["recover", "--unsafe", "--config", &nodes.config(2)], b"yes\n");
     assert_eq!(answer.status.code(), Some(1), "that is not the name of the cluster");
     assert!(text(&answer.stdout).contains("NEVER START AGAIN: 1"), "{}", text(&answer.stdout));
-    let recovered = rivven(&["recover", "--unsafe", "--yes", "--config", &nodes.config(2)]);
-    assert!(recovered.status.success(), "{}", text(&recovered.stderr));
+    succeeds(&["recover", "--unsafe", "--yes", "--config", &nodes.config(2)]);
     nodes.run(2);
     let alone =
         nodes.until(&["member", "list"], 2, |members| voters(members) == [2] && members["leader"] == 2);
@@ -117,16 +97,14 @@ fn status_shows_alive_dead_and_departed_members() {
     nodes.until_held(1, 3, "Alive");
     nodes.until_held(3, 1, "Alive");
 
-    let stopped = Command::new("kill").args(["-TERM", &nodes.processes[&2].id().to_string()]).status();
-    assert!(stopped.expect("there is a kill").success());
+    send_signal(nodes.processes[&2].id(), "-TERM");
     assert_eq!(nodes.ends(2), Some(0));
     nodes.until_held(1, 2, "Left");
     nodes.run(2);
     nodes.until_held(1, 2, "Alive");
 
     // A fourth node joins. It knows one member, and all members learn of it.
-    nodes.configure(4, &[2]);
-    nodes.run(4);
+    nodes.run_with_peers(4, &[2]);
     nodes.until_held(3, 4, "Alive");
     nodes.until_held(4, 3, "Alive");
 }
@@ -135,8 +113,7 @@ fn status_shows_alive_dead_and_departed_members() {
 fn demoted_voter_stays_a_learner_across_leader_changes_and_restarts() {
     let mut nodes = Nodes::start("");
     nodes.until(&["member", "list"], 1, |members| voters(members) == [1, 2, 3] && members["leader"].is_u64());
-    let demoted = nodes.operate(&["member", "demote", "3"], 1);
-    assert!(demoted.status.success(), "{}", text(&demoted.stderr));
+    succeeded(&nodes.operate(&["member", "demote", "3"], 1));
 
     // Node 3 is still configured as a voter, and announces that.
     let stays = |nodes: &Nodes| {
@@ -152,13 +129,11 @@ fn demoted_voter_stays_a_learner_across_leader_changes_and_restarts() {
         .as_u64()
         .expect("a number");
     let other = (3 - leader).to_string();
-    let moved = nodes.operate(&["transfer", "--to", &other], 1);
-    assert!(moved.status.success(), "{}", text(&moved.stderr));
+    succeeded(&nodes.operate(&["transfer", "--to", &other], 1));
     nodes.kill(3);
     nodes.run(3);
     stays(&nodes);
 
-    let promoted = nodes.operate(&["member", "promote", "3"], 1);
-    assert!(promoted.status.success(), "{}", text(&promoted.stderr));
+    succeeded(&nodes.operate(&["member", "promote", "3"], 1));
     nodes.until(&["member", "list"], 3, |members| voters(members) == [1, 2, 3]);
 }

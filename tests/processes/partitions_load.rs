@@ -20,6 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::commands::succeeded;
 use crate::support::{Nodes, PATIENCE, rivven, text};
 
 const FENCE_DELAY: Duration = Duration::from_millis(2000);
@@ -160,11 +161,6 @@ fn until_described(nodes: &Nodes, by: u64, what: &str, wanted: impl Fn([usize; 4
     }
 }
 
-fn operate(nodes: &Nodes, arguments: &[&str], by: u64) {
-    let done = nodes.operate(arguments, by);
-    assert!(done.status.success(), "{arguments:?}: {}", text(&done.stderr));
-}
-
 /// Opens the cluster's partitions for a client in this process.
 async fn open(nodes: &Nodes) -> Arc<PartitionManager> {
     let file = |name: &str| nodes.folder.path().join(name);
@@ -195,7 +191,7 @@ impl Load {
         let runtime = Runtime::new().expect("threads");
         let manager = runtime.block_on(open(nodes));
         runtime.block_on(manager.wait_for_nodes(3));
-        operate(nodes, &["topic", "create", TOPIC, "--partitions", "64"], 1);
+        succeeded(&nodes.operate(&["topic", "create", TOPIC, "--partitions", "64"], 1));
         until_described(nodes, 1, "created", |_, in_sync, _| in_sync == 192);
         let fates = Arc::new(Mutex::new(Fates::default()));
         let (stop, stopped) = watch::channel(false);
@@ -252,14 +248,13 @@ fn producers_lose_nothing_while_nodes_join_drain_and_crash() {
     let load = Load::begin(&nodes);
 
     // A fourth node joins, and takes its share of the partitions.
-    nodes.configure(4, &[2]);
-    nodes.run(4);
+    nodes.run_with_peers(4, &[2]);
     load.runtime.block_on(load.manager.wait_for_nodes(4));
-    operate(&nodes, &["plan", "start"], 1);
+    succeeded(&nodes.operate(&["plan", "start"], 1));
     until_described(&nodes, 4, "moved", |leads, in_sync, _| leads == [16; 4] && in_sync == 192);
 
     // One node is drained: it leads no partition, and has no replica.
-    operate(&nodes, &["node", "drain", "2"], 3);
+    succeeded(&nodes.operate(&["node", "drain", "2"], 3));
     until_described(&nodes, 1, "drained", |leads, in_sync, topic| {
         let held = topic["partitions"].as_array().into_iter().flatten();
         let replicas = held.filter_map(|partition| partition["replicas"].as_array());

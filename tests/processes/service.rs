@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 
-use crate::support::ports::free_address;
+use crate::commands::{certs, prepare_node, send_signal, succeeds};
 use crate::support::{PATIENCE, rivven, text};
-use crate::waiting::retry;
+use crate::waiting::{retry, until_json};
 
 /// A node process, which is its own cluster.
 struct Service {
@@ -70,22 +70,9 @@ impl Drop for Service {
     }
 }
 
-fn certs(folder: &std::path::Path) {
-    let made =
-        rivven(&["certs", "--cluster", "prod", "--out", &folder.display().to_string(), "--nodes", "1"]);
-    assert!(made.status.success(), "{}", text(&made.stderr));
-}
-
 impl Service {
     fn new(more: &str) -> Service {
-        let folder = tempfile::tempdir().expect("a folder");
-        certs(folder.path());
-        let (port, metrics) = (free_address().port(), free_address().port());
-        let text = format!(
-            "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:{port}\"\n  data_dir: data\n  \
-             metrics_address: \"127.0.0.1:{metrics}\"\n  tls: {{ca: ca.pem, cert: node-1.pem, key: node-1.key}}\n{more}"
-        );
-        std::fs::write(folder.path().join("1.yaml"), text).expect("a writable folder");
+        let (folder, metrics) = prepare_node(more);
         Service { folder, metrics, process: None, heard: Heard::default() }
     }
 
@@ -132,8 +119,7 @@ impl Service {
     }
 
     fn signal(&self, name: &str) {
-        let id = self.process.as_ref().expect("it was started").id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().expect("it exists").success());
+        send_signal(self.process.as_ref().expect("it was started").id(), name);
     }
 
     fn terminate(&mut self) -> (Option<i32>, String) {
@@ -143,15 +129,7 @@ impl Service {
 
     /// Waits until the node reports that it is the leader.
     fn until_it_leads(&self) {
-        retry(|| {
-            let told = rivven(&["status", "--json", "--config", &self.config()]);
-            let json: serde_json::Value = serde_json::from_slice(&told.stdout).unwrap_or_default();
-            if json["raft"]["role"] == "Leader" {
-                Ok(())
-            } else {
-                Err(format!("{json} {}", text(&told.stderr)))
-            }
-        });
+        until_json(&["status"], &self.config(), |status| status["raft"]["role"] == "Leader");
     }
 
     fn scrape(&self) -> String {
@@ -266,11 +244,9 @@ fn node_keeps_running_while_its_output_is_not_read() {
     let mut node = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
     for number in 0..20 {
         service.until_it_leads();
-        let put = rivven(&["kv", "put", "key", &number.to_string(), "--config", &service.config()]);
-        assert!(put.status.success(), "{}", text(&put.stderr));
+        succeeds(&["kv", "put", "key", &number.to_string(), "--config", &service.config()]);
     }
-    let id = node.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().expect("it exists").success());
+    send_signal(node.id(), "-TERM");
     assert_eq!(node.wait().expect("it ends").code(), Some(0));
     let mut log = Vec::new();
     node.stderr.take().expect("a pipe").read_to_end(&mut log).expect("a pipe");

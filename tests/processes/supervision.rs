@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 
+use crate::commands::{prepare_node, send_signal};
 use crate::support::ports::free_address;
 use crate::support::{PATIENCE, rivven, text};
 use crate::waiting::until;
@@ -22,16 +23,7 @@ struct Service {
 
 impl Service {
     fn new(peers: &str) -> Service {
-        let folder = tempfile::tempdir().expect("a folder");
-        let out = folder.path().display().to_string();
-        assert!(rivven(&["certs", "--cluster", "prod", "--out", &out, "--nodes", "1"]).status.success());
-        let (port, metrics) = (free_address().port(), free_address().port());
-        let text = format!(
-            "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:{port}\"\n  data_dir: data\n  \
-             metrics_address: \"127.0.0.1:{metrics}\"\n  tls: {{ca: ca.pem, cert: node-1.pem, key: node-1.key}}\n  \
-             raft: {{ peers: [{peers}] }}\n"
-        );
-        std::fs::write(folder.path().join("1.yaml"), text).expect("a writable folder");
+        let (folder, metrics) = prepare_node(&format!("  raft: {{ peers: [{peers}] }}\n"));
         Service { folder, metrics, processes: Vec::new() }
     }
 
@@ -122,8 +114,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     };
     service.run(Some(&path.display().to_string()));
     assert_eq!([receive(), receive(), receive()], ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
-    let id = service.processes[0].id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().expect("it exists").success());
+    send_signal(service.processes[0].id(), "-TERM");
     while receive() != "STOPPING=1" {}
 }
 
@@ -170,7 +161,7 @@ fn command_running_as_pid_1_terminates_on_a_signal() {
     };
     let first = until("the command", child);
     until("its signal handler", || crate::signals::is_in("SigCgt", first, Signal::TERM).then_some(()));
-    assert!(Command::new("kill").args(["-TERM", &first.to_string()]).status().expect("it exists").success());
+    send_signal(first, "-TERM");
     until("the end of the command", || service.processes[1].try_wait().expect("it is ours"));
 }
 

@@ -13,6 +13,7 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Credentials, Identity, SwimConfig, SwimNode};
 use tokio::time::sleep;
 
+use crate::commands::send_signal;
 use crate::support::ports::free_address;
 
 const CHILD: &str = "RIVVEN_SWIM_TEST_CHILD";
@@ -86,8 +87,7 @@ impl Processes {
     }
 
     fn signal(&self, index: usize, signal: &str) {
-        let id = self.running[&index].id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
+        send_signal(self.running[&index].id(), signal);
     }
 
     fn kill(&mut self, index: usize) {

@@ -23,17 +23,18 @@ pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     retry(|| poll().ok_or_else(|| format!("waited too long for {what}")))
 }
 
+/// Repeats a command with a configuration file until its JSON is as wanted.
+pub fn until_json(arguments: &[&str], config: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    retry(|| {
+        let shown = rivven(&[arguments, &["--json", "--config", config]].concat());
+        let json = serde_json::from_slice(&shown.stdout).unwrap_or_default();
+        if wanted(&json) { Ok(json) } else { Err(format!("{arguments:?}: {json}\n{}", text(&shown.stderr))) }
+    })
+}
+
 impl Nodes {
     /// Repeats a command with a node's configuration file until its JSON is as wanted.
     pub fn until(&self, arguments: &[&str], node: u64, wanted: impl Fn(&Value) -> bool) -> Value {
-        retry(|| {
-            let shown = rivven(&[arguments, &["--json", "--config", &self.config(node)]].concat());
-            let json = serde_json::from_slice(&shown.stdout).unwrap_or_default();
-            if wanted(&json) {
-                Ok(json)
-            } else {
-                Err(format!("{arguments:?}: {json}\n{}", text(&shown.stderr)))
-            }
-        })
+        until_json(arguments, &self.config(node), wanted)
     }
 }

@@ -46,8 +46,7 @@ impl Nodes {
     pub fn start(more: &'static str) -> Nodes {
         let mut nodes = Nodes::prepare(more);
         for node in 1..=3 {
-            nodes.configure(node, &(1..=3).filter(|peer| *peer != node).collect::<Vec<u64>>());
-            nodes.run(node);
+            nodes.run_with_peers(node, &(1..=3).filter(|peer| *peer != node).collect::<Vec<u64>>());
         }
         nodes
     }
@@ -85,6 +84,12 @@ impl Nodes {
             self.more,
         );
         std::fs::write(self.config(node), text).expect("a writable folder");
+    }
+
+    /// Writes a node's configuration file, and starts its process.
+    pub fn run_with_peers(&mut self, node: u64, peers: &[u64]) {
+        self.configure(node, peers);
+        self.run(node);
     }
 
     /// Starts the process of a node.

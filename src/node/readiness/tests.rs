@@ -7,8 +7,7 @@ use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::tests::start_with_replicas;
 use crate::node::{Caller, Config, Health, Lane, Limits, Reply, Request};
-use crate::partition::metadata::{Command, Recovery, TopicSpec};
-use crate::partition::retention::Retention;
+use crate::partition::metadata::{Command, TopicSpec};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(10);
@@ -36,13 +35,7 @@ fn with_partition(replicas: &[u64]) -> Cluster<KeyValue> {
     let mut cluster = Cluster::new(3, Limits::default(), ());
     (1..=3).for_each(|node| start_with_replicas(&mut cluster, node));
     cluster.pass(SECOND * 15);
-    let spec = TopicSpec {
-        name: "orders".to_owned(),
-        replicas: u16::try_from(replicas.len()).unwrap(),
-        min_in_sync: 1,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("orders", u16::try_from(replicas.len()).unwrap(), 1);
     let assignments = vec![replicas.iter().copied().map(id).collect()];
     order(&mut cluster, Command::CreateTopic { spec, assignments });
     cluster

@@ -13,8 +13,7 @@ use crate::cluster_state::session::{ClusterTime, Proposal, Ticket, seal_listing}
 use crate::node::tests::{config, formed, id, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Output, Partitioning, Reply, Request, WriteBatch};
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, FEATURE_LEVEL, NodeState, Outcome, Recovery, TopicSpec};
-use crate::partition::retention::Retention;
+use crate::partition::metadata::{Command, FEATURE_LEVEL, NodeState, Outcome, TopicSpec};
 use crate::raft::{Change, Step};
 
 /// Some day in 2026.
@@ -51,13 +50,7 @@ fn once() -> Proposal {
 }
 
 fn topic() -> Proposal {
-    let spec = TopicSpec {
-        name: "orders".to_owned(),
-        replicas: 2,
-        min_in_sync: 2,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("orders", 2, 2);
     let assignments = vec![vec![id(2), id(1)], vec![id(1), id(2)]];
     Proposal::Metadata(Box::new(Command::CreateTopic { spec, assignments }))
 }

@@ -11,8 +11,7 @@ use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::Durable;
 use crate::node::tests::{formed, hear, id, parts_at, settle, start, told_by_2};
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, FenceReason, Recovery, TopicSpec};
-use crate::partition::retention::Retention;
+use crate::partition::metadata::{Command, FenceReason, TopicSpec};
 use crate::raft::{Body, Entry, Position};
 
 /// Number of partitions, all of which node 2 leads.
@@ -28,13 +27,7 @@ fn disk() -> Durable {
     let (node, epoch, reason) = (id(2), NodeEpoch::new(2), FenceReason::Dead);
     let address = "node2:9093".parse().unwrap();
     let register = Command::RegisterNode(Registration::new(node, Token::new(0), BootId::new(1), address));
-    let spec = TopicSpec {
-        name: "t".to_owned(),
-        replicas: 1,
-        min_in_sync: 1,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("t", 1, 1);
     let unfence = |seen| Command::UnfenceNode { node, epoch, seen, applied: seen };
     let create = Command::CreateTopic { spec, assignments: vec![vec![node]; PARTITIONS] };
     let mut commands = vec![register, unfence(LogIndex::new(2)), create];

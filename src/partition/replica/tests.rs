@@ -11,7 +11,6 @@ use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{
     Alteration, Command, Election, FenceReason, Outcome, Recovery, Refusal, TopicSpec,
 };
-use crate::partition::retention::Retention;
 
 fn id(node: u64) -> NodeId {
     NodeId::new(node).unwrap()
@@ -41,13 +40,7 @@ impl World {
             partition: PartitionId { topic, number: 0 },
         };
         (1..=5).for_each(|node| world.register(node, 1, 1));
-        let spec = TopicSpec {
-            name: "t".to_owned(),
-            replicas: 3,
-            min_in_sync: 2,
-            recovery: Recovery::Manual,
-            retention: Retention::default(),
-        };
+        let spec = TopicSpec::for_test("t", 3, 2);
         let assignments = vec![vec![id(1), id(2), id(3)]];
         let Outcome::Created(topic) = world.run(Command::CreateTopic { spec, assignments }) else { panic!() };
         world.partition.topic = topic;

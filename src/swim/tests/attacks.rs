@@ -18,14 +18,7 @@ fn record_for_epoch_known_from_accusation_is_not_a_conflict() {
 fn single_response_cannot_exhaust_memory() {
     let mut swim = member(100);
     let outputs = hears(&mut swim, 10, 2, &[Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) }]);
-    let call = outputs.iter().find_map(|output| match output {
-        Output::Ask { call, question: Question::Digest(_), .. } => Some(*call),
-        Output::Ask { .. }
-        | Output::Event(_)
-        | Output::Datagram { .. }
-        | Output::Answer { .. }
-        | Output::Resolve(_) => None,
-    });
+    let call = digest_call(&outputs);
     let buckets = (0..100_000_u32).map(|n| n.to_le_bytes()[0]).collect();
     let answer = Answer::Differences { buckets, known: Vec::new() };
     swim.handle(at(11), Input::Answered { call: call.unwrap(), from: node(2), answer });
@@ -195,19 +188,22 @@ fn the_owner_of_a_falsified_record_publishes_it_again() {
     assert!(is_told(&mut swim, 400));
 }
 
-/// Makes the member compare its table with that of member 3.
-fn comparison(swim: &mut Swim) -> CallId {
-    let unknown = Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) };
-    let outputs = hears(swim, 20, 3, &[unknown]);
-    let call = outputs.iter().find_map(|output| match output {
+fn digest_call(outputs: &[Output]) -> Option<CallId> {
+    outputs.iter().find_map(|output| match output {
         Output::Ask { call, question: Question::Digest(_), .. } => Some(*call),
         Output::Ask { .. }
         | Output::Event(_)
         | Output::Datagram { .. }
         | Output::Answer { .. }
         | Output::Resolve(_) => None,
-    });
-    call.unwrap()
+    })
+}
+
+/// Makes the member compare its table with that of member 3.
+fn comparison(swim: &mut Swim) -> CallId {
+    let unknown = Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) };
+    let outputs = hears(swim, 20, 3, &[unknown]);
+    digest_call(&outputs).unwrap()
 }
 
 /// Whether member 2 is told, by then, what is held against it.

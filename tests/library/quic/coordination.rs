@@ -10,51 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Operation, Query, Range, Refusal, Test, Transaction, looks_like_a_query};
-use rivven_cluster::node::{Caller, Status};
+use rivven_cluster::node::Status;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
-use rivven_cluster::quic::{
-    Authority, Client, ClientError, Lease, LockGuard, RECIPE_PREFIX, RaftConfig, RaftNode, RunningNode,
-};
+use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard, RECIPE_PREFIX, RaftConfig, RaftNode};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{Nodes, PATIENCE, authority, free_addresses, issue, until};
-use crate::support::node;
+use crate::quic::harness::{Cluster, Nodes, PATIENCE, free_addresses, shut_down, until};
 
 /// Lifetime of leases that must not end during a test.
 const LONG: Duration = Duration::from_secs(60);
 
-/// A cluster of three nodes.
-struct Cluster {
-    nodes: Nodes,
-    authority: Authority,
-    running: BTreeMap<u64, RunningNode>,
-}
-
 impl Cluster {
-    fn start() -> Cluster {
-        let mut cluster = Cluster { nodes: Nodes::new(3), authority: authority(), running: BTreeMap::new() };
-        (1..=3).for_each(|id| cluster.launch(id));
-        cluster
-    }
-
-    fn launch(&mut self, id: u64) {
-        let credentials = issue(&self.authority, "test", Caller::Node(node(id)));
-        self.running.insert(id, self.nodes.launch(id, credentials).expect("it starts"));
-    }
-
-    async fn stop(&mut self, id: u64) {
-        let running = self.running.remove(&id).expect("it runs");
-        running.handle.shutdown().await;
-        running.task.await.expect("no panic").expect("told to stop");
-    }
-
-    /// Opens a client with connections of its own.
-    fn client(&self) -> Client {
-        self.nodes.client(&issue(&self.authority, "test", Caller::Client))
-    }
-
     /// Waits until one of the running nodes leads, and all of them know it.
     async fn leader(&self) -> u64 {
         let leader = |status: &Status| {
@@ -71,7 +39,7 @@ impl Cluster {
 
     /// Starts a cluster, and waits until it has all features.
     async fn with_all_features() -> Cluster {
-        let cluster = Cluster::start();
+        let cluster = Cluster::start(3);
         let client = cluster.client();
         let raised = async {
             while client.metadata().await.expect("a majority is up").1.feature_level() < FEATURE_LEVEL {
@@ -147,7 +115,7 @@ async fn new_cluster_has_all_features_immediately_even_with_a_node_down() {
 /// Two keys always change together, and the keys between them are so long that the range has several pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_pages_of_a_range_form_a_consistent_snapshot() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     for key in ["range/b", "range/c", "range/d", "range/e"] {
         client.put(key, vec![7; 600 * 1024]).await.expect("a majority is up");
@@ -180,7 +148,7 @@ async fn all_pages_of_a_range_form_a_consistent_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_start() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3);
     let watching = cluster.client().watch(Range::key("counter"), None).await;
     let mut watching = watching.expect("a majority is up");
     let session = cluster.client().open_session(LONG).await.expect("a majority is up");
@@ -226,7 +194,7 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let (client, cut_off) = (cluster.client(), cluster.client());
     let lifetime = Duration::from_secs(3);
     let held = cut_off.lock("lock", lifetime).await.expect("no other program wants it");
@@ -246,7 +214,7 @@ async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_granted_in_fifo_order() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let mut held = lease(&client).await.lock("lock").await.expect("no other program wants it");
     let mut waiting = Vec::new();
@@ -264,7 +232,7 @@ async fn lock_is_granted_in_fifo_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canceled_waiter_leaves_the_lock_queue() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let first = lease(&client).await.lock("lock").await.expect("no other program wants it");
     let impatient = enqueue(&client, 2, |lease| async move { lease.lock("lock").await }).await;
@@ -279,7 +247,7 @@ async fn canceled_waiter_leaves_the_lock_queue() {
 /// The program gives up after its request was sent, and before the answer has come. It keeps its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let (impatient, other) = (lease(&client).await, lease(&client).await);
     tokio::select! {
@@ -295,7 +263,7 @@ async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
 /// As in a callback of another library, or at the end of a synchronous `main`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let lease = lease(&client).await;
     let held = lease.lock("lock").await.expect("no other program wants it");
@@ -308,7 +276,7 @@ async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
 /// The cluster needs more than a second to form, and the lease is opened before that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_opened_during_an_outage_stays_valid() {
-    let mut cluster = Cluster { nodes: Nodes::new(3), authority: authority(), running: BTreeMap::new() };
+    let mut cluster = Cluster::prepare(Nodes::new(3));
     let client = cluster.client();
     let opening = tokio::spawn(async move { client.lease(Duration::from_secs(1)).await });
     (1..=3).for_each(|id| cluster.launch(id));
@@ -318,7 +286,7 @@ async fn lease_opened_during_an_outage_stays_valid() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let first = lease(&client).await.lock_shared("lock").await.expect("no program wants it alone");
     let second = lease(&client).await.lock_shared("lock").await.expect("no program wants it alone");
@@ -336,7 +304,7 @@ async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_that_all_clients_find() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let (client, observer) = (cluster.client(), cluster.client());
     assert_eq!(observer.leader("shard 1").await, Ok(None));
     let first = lease(&client).await.elect("shard 1", "10.0.0.1:80").await.expect("the only candidate");
@@ -353,7 +321,7 @@ async fn an_election_has_one_leader_that_all_clients_find() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_semaphore_has_as_many_holders_as_permits() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let first = lease(&client).await.acquire("pool", 2).await.expect("there is a permit");
     let second = lease(&client).await.acquire("pool", 2).await.expect("there is a permit");
@@ -370,7 +338,7 @@ async fn a_semaphore_has_as_many_holders_as_permits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barrier_opens_when_all_participants_have_arrived() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let first = enqueue(&client, 1, |lease| async move { lease.barrier("start", 3).await }).await;
     let second = enqueue(&client, 2, |lease| async move { lease.barrier("start", 3).await }).await;
@@ -384,7 +352,7 @@ async fn barrier_opens_when_all_participants_have_arrived() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let (client, other) = (cluster.client(), cluster.client());
     let stays = enqueue(&other, 1, |lease| async move { lease.barrier("start", 2).await }).await;
     let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
@@ -400,7 +368,7 @@ async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
     const PROGRAMS: usize = 30;
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let mut leases = Vec::new();
     for _ in 0..PROGRAMS {
@@ -422,7 +390,7 @@ async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_is_listed_until_it_leaves_or_its_lease_ends() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let (client, crashing) = (cluster.client(), cluster.client());
     let listed = async || client.instances("api").await.expect("a majority is up");
     let first = lease(&client).await.register("api", "10.0.0.1:80").await.expect("a majority is up");
@@ -440,7 +408,7 @@ async fn an_instance_is_listed_until_it_leaves_or_its_lease_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_and_keys_may_have_any_characters() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     // One lease can hold all of these locks at the same time, since none is the same as another.
     let lease = lease(&client).await;
@@ -463,7 +431,7 @@ async fn names_and_keys_may_have_any_characters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_timeout_reports_the_current_holder() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let (first, second) = (lease(&client).await, lease(&client).await);
     first.set_description("program 1").await.expect("a majority is up");
@@ -532,7 +500,7 @@ async fn holder_is_notified_when_its_key_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_can_update_its_value_and_elections_are_namespaced() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let (shop, blog) = (client.with_prefix("shop/"), client.with_prefix("blog/"));
     let elected = lease(&shop).await.elect("boss", "starting").await.expect("the only candidate");
@@ -561,7 +529,7 @@ async fn leader_can_update_its_value_and_elections_are_namespaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
     const PROGRAMS: usize = 5;
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let begun = Arc::new(AtomicUsize::new(0));
     let mut programs = JoinSet::new();
@@ -620,9 +588,7 @@ async fn the_clients_of_two_nodes_share_locks_and_watch_each_other() {
     }
     first.release().await.expect("a majority is up");
     its_turn(second).await.release().await.expect("a majority is up");
-    for node in nodes {
-        node.shutdown().await.expect("it stops");
-    }
+    shut_down(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

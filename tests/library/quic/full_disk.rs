@@ -5,11 +5,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use rivven_cluster::driver::{FileBytes, Folder, Owner, SegmentStorage, Storage as _, TokioClock};
+use rivven_cluster::driver::{FileBytes, Folder, Meter, Owner, SegmentStorage, Storage as _, TokioClock};
 use rivven_cluster::id::{NodeId, Offset};
 use rivven_cluster::kv::{KeyValue, Operation, Range, Transaction};
 use rivven_cluster::node::{Caller, Partitioning, Rejection};
-use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::partition::replicas;
 use rivven_cluster::quic::{
@@ -20,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::quic::harness::{Nodes, authority, issue};
-use crate::support;
+use crate::quic::records::quick_fencing;
 
 /// Length of a segment in bytes.
 const SHORT: usize = 256 * 1024;
@@ -133,19 +132,11 @@ impl FileBytes for SmallFile {
 }
 
 fn launch(nodes: &Nodes, authority: &Authority, id: u64, folder: &SmallFolder) -> Option<RunningNode> {
-    let settings = Settings {
-        beat_interval: Duration::from_millis(300),
-        silence_max: Duration::from_secs(2),
-        fence_delay: Duration::from_secs(2),
-        ..Settings::default()
-    };
-    let mut config = support::config(id, 1);
-    config.address = nodes.addresses[&id].clone();
-    config.peers =
-        nodes.addresses.iter().filter(|(other, _)| **other != id).map(|(_, name)| name.clone()).collect();
+    let mut config = nodes.config(id);
     // Consumers read from the disk.
     let replicas = replicas::Settings { tail_bytes: SHORT, ..Default::default() };
-    config.partitioning = Some(Partitioning { settings, replicas, ..Partitioning::default() });
+    config.partitioning =
+        Some(Partitioning { settings: quick_fencing(), replicas, ..Partitioning::default() });
     let node = NodeId::new(id).expect("not 0");
     let owner = Owner { cluster: "test".parse().expect("a sound name"), node };
     let segment_bytes = u64::try_from(folder.segment_bytes).ok()?;
@@ -155,7 +146,7 @@ fn launch(nodes: &Nodes, authority: &Authority, id: u64, folder: &SmallFolder) -
     let parts = Parts { seams, gossip: None, storage, durable, clock: TokioClock::start() };
     let credentials = issue(authority, "test", Caller::Node(node));
     let launch = NodeBuilder::new(config, nodes.address(id), nodes.folder.path().to_owned(), credentials);
-    launch.start_on(parts, KeyValue::default(), ()).ok()
+    launch.start_on(parts, KeyValue::default(), Meter::default()).ok()
 }
 
 /// Restarts a node whenever it halts, as a supervisor does.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Rejection;
 use rivven_cluster::partition::metadata::{Delta, NodeState, Refusal};
 use rivven_cluster::partition::planner::{PlanNode, Proof};
@@ -13,13 +12,11 @@ use rivven_cluster::quic::{
 };
 
 use super::records::start;
+use crate::quic::harness::shut_down;
+use crate::support::node as id;
 
 const BASE_PORT: u16 = 19_500;
 const PATIENCE: Duration = Duration::from_secs(30);
-
-fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("not zero")
-}
 
 /// Waits until the copy of the metadata fulfils a condition.
 async fn until(partitions: &PartitionManager, is_so: impl Fn(&PartitionManager) -> bool) {
@@ -97,7 +94,5 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
 
     one.delete_topic("orders").await.expect("it is there");
     until(&two, |two| two.route("orders", RouteBy::Partition(0)).is_err()).await;
-    for node in nodes {
-        node.shutdown().await.expect("it stops");
-    }
+    shut_down(nodes).await;
 }

@@ -17,20 +17,26 @@ use rivven_cluster::quic::{
 };
 use tokio::task::JoinSet;
 
+use crate::quic::harness::shut_down;
+
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub async fn start(node_id: u64, base_port: u16) -> RaftNode {
-    let settings = Settings {
+/// Returns settings with which the controller fences a stopped node within seconds.
+pub fn quick_fencing() -> Settings {
+    Settings {
         beat_interval: Duration::from_millis(300),
         silence_max: Duration::from_secs(2),
         fence_delay: Duration::from_secs(2),
         ..Settings::default()
-    };
+    }
+}
+
+pub async fn start(node_id: u64, base_port: u16) -> RaftNode {
     let config = RaftConfig {
         node_id,
         peers: (1..=3).filter(|peer| *peer != node_id).collect(),
         base_port,
-        partitioning: Some(Partitioning { settings, ..Partitioning::default() }),
+        partitioning: Some(Partitioning { settings: quick_fencing(), ..Partitioning::default() }),
         ..RaftConfig::default()
     };
     RaftNode::new(config).await.expect("it starts")
@@ -100,9 +106,7 @@ async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
         let expected: Vec<String> = (0..1500).map(|number| format!("{number}")).collect();
         assert_eq!(values, expected, "partition {partition}");
     }
-    for node in nodes {
-        node.shutdown().await.expect("it stops");
-    }
+    shut_down(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,9 +162,7 @@ async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
         (Offset::new(4), Offset::new(4), 2)
     );
 
-    for node in nodes {
-        node.shutdown().await.expect("it stops");
-    }
+    shut_down(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -236,7 +238,5 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     );
     let mut nothing = Consumer::new(partitions.clone(), "strict", 0, StartAt::Earliest);
     assert_eq!(nothing.offsets().await.expect("it is led").end, Offset::new(0));
-    for node in left {
-        node.shutdown().await.expect("it stops");
-    }
+    shut_down(left).await;
 }

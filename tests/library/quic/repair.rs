@@ -1,7 +1,6 @@
 //! Members with damaged disks. Records are repaired in place. A store whose Raft state is damaged is quarantined, and its
 //! node joins again.
 
-use std::collections::BTreeMap;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,109 +8,33 @@ use std::time::Duration;
 
 use rivven_cluster::driver::{Owner, SegmentStorage, SystemFolder};
 use rivven_cluster::formation::{FormationState, Refusal};
-use rivven_cluster::id::{ClusterName, NodeId, PeerName};
-use rivven_cluster::kv::KeyValue;
+use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Config, Integrity, Partitioning, Reply, Request, Status};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::{
-    Authority, Client, ClientConfig, Consumer, Credentials, Environment, Identity, NewTopic, NodeBuilder,
-    PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy, RunningNode, StartAt,
+    Consumer, NewTopic, PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy, StartAt,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::ports::free_address;
-
-/// Maximum time to wait for any condition.
-const PATIENCE: Duration = Duration::from_secs(40);
+use crate::quic::harness::{Cluster, LONG_PATIENCE, Nodes, poll};
 
 /// Size of the header before the first record of a segment, in bytes.
 const SEGMENT_HEADER_BYTES: usize = 4096;
 
-struct Cluster {
-    names: BTreeMap<u64, PeerName>,
-    authority: Authority,
-    folder: tempfile::TempDir,
-    nodes: BTreeMap<u64, RunningNode>,
-    configure: fn(&mut Config),
+fn found(configure: fn(&mut Config)) -> Cluster {
+    Cluster::start_with(Nodes { configure, client_timeout: LONG_PATIENCE, ..Nodes::new(3) })
 }
 
-impl Cluster {
-    fn found() -> Cluster {
-        Cluster::found_with(|_| ())
-    }
-
-    fn found_with(configure: fn(&mut Config)) -> Cluster {
-        let name = |_| free_address().to_string().parse().expect("an address");
-        let names = (1..=3).map(|node| (node, name(node))).collect();
-        let authority = Authority::generate("repair").expect("entropy");
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut cluster = Cluster { names, authority, folder, nodes: BTreeMap::new(), configure };
-        (1..=3).for_each(|node| cluster.launch(node));
-        cluster
-    }
-
-    fn credentials(&self, caller: Caller) -> Credentials {
-        let cluster: ClusterName = "repair".parse().expect("a name");
-        self.authority.issue(Identity { caller, cluster }).expect("a certificate")
-    }
-
-    fn launch(&mut self, node: u64) {
-        let id = NodeId::new(node).expect("not 0");
-        let mut config = Config::new(
-            id,
-            self.names[&node].clone(),
-            self.names.iter().filter(|(peer, _)| **peer != node).map(|(_, name)| name.clone()).collect(),
-        );
-        (self.configure)(&mut config);
-        let bind = self.names[&node].as_str().parse().expect("an IP address");
-        let data_dir = self.data(node);
-        let credentials = self.credentials(Caller::Node(id));
-        let launch = NodeBuilder::new(config, bind, data_dir, credentials);
-        self.nodes.insert(node, launch.start(KeyValue::default(), ()).expect("it starts"));
-    }
-
-    fn data(&self, node: u64) -> std::path::PathBuf {
-        self.folder.path().join(node.to_string())
-    }
-
-    async fn stop(&mut self, node: u64) {
-        let running = self.nodes.remove(&node).expect("it runs");
-        running.handle.shutdown().await;
-        running.task.await.expect("no panic").expect("told to stop");
-    }
-
-    fn client(&self) -> Client {
-        let seams = Environment::system("127.0.0.1:0".parse().expect("an address")).expect("a socket");
-        let config = ClientConfig { addresses: self.names.values().cloned().collect(), timeout: PATIENCE };
-        Client::open(&seams, &self.credentials(Caller::Client), config).expect("a client")
-    }
-
-    /// Scrubs a node at full speed until it has repaired this many batches, and knows of no other damage.
-    async fn until_repaired(&self, node: u64, batches: u64) {
-        let (began, client) = (Instant::now(), self.client());
-        self.nodes[&node].handle.request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
-        loop {
-            let health = client.health(&self.names[&node]).await.expect("it runs").expect("this version");
-            let Integrity { repaired_batches, damaged_batches, passes, .. } = health.integrity;
-            if (repaired_batches, damaged_batches) == (batches, 0) && passes > 0 {
-                return;
-            }
-            assert!(began.elapsed() < PATIENCE, "node {node}: {health:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    async fn until(&self, node: u64, wanted: impl Fn(&Status) -> bool) -> Status {
-        let began = Instant::now();
-        loop {
-            let status = super::harness::status(&self.nodes[&node]).await;
-            if wanted(&status) {
-                return status;
-            }
-            assert!(began.elapsed() < PATIENCE, "{status:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
-    }
+/// Scrubs a node at full speed until it has repaired this many batches, and knows of no other damage.
+async fn until_repaired(cluster: &Cluster, node: u64, batches: u64) {
+    let (client, address) = (cluster.client(), &cluster.nodes.addresses[&node]);
+    cluster.running[&node].handle.request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
+    let health = async || client.health(address).await.expect("it runs").expect("this version");
+    poll(health, |health| {
+        let Integrity { repaired_batches, damaged_batches, passes, .. } = health.integrity;
+        (repaired_batches, damaged_batches) == (batches, 0) && passes > 0
+    })
+    .await;
 }
 
 /// Damages synced records in the middle of the log. Since valid records follow them, this is no incomplete last
@@ -134,13 +57,13 @@ fn names(folder: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
-    let mut cluster = Cluster::found();
+    let mut cluster = found(|_| ());
     let client = cluster.client();
     for key in 0..50 {
         client.put(format!("key {key}"), vec![7; 500]).await.expect("a majority is up");
     }
     cluster.stop(3).await;
-    damage(&cluster.data(3));
+    damage(&cluster.nodes.data_dir(3));
     cluster.launch(3);
     let is_whole = |status: &Status| {
         status.raft.as_ref().is_some_and(|raft| {
@@ -150,11 +73,11 @@ async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
     let status = cluster.until(3, is_whole).await;
     assert!(matches!(status.formation, FormationState::Joined { .. }), "{status:?}");
     assert!(
-        names(&cluster.data(3)).contains(&"damaged.1.log-0000000000000001".to_owned()),
+        names(&cluster.nodes.data_dir(3)).contains(&"damaged.1.log-0000000000000001".to_owned()),
         "nothing is deleted"
     );
     let stale = Request::QueryStale { query: "key 7".into() };
-    let answer = cluster.nodes[&3].handle.request(Caller::Operator, stale).await;
+    let answer = cluster.running[&3].handle.request(Caller::Operator, stale).await;
     assert!(matches!(&answer, Some(Reply::Answer { answer, .. }) if answer.len() > 500), "{answer:?}");
     // It is a full voter again: the cluster works with it while another voter is down.
     cluster.stop(1).await;
@@ -163,20 +86,20 @@ async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
     cluster.launch(1);
     cluster.until(1, is_whole).await;
     cluster.stop(3).await;
-    damage(&cluster.data(3));
+    damage(&cluster.nodes.data_dir(3));
     cluster.launch(3);
     cluster.until(3, is_whole).await;
-    assert!(names(&cluster.data(3)).iter().any(|name| name.starts_with("damaged.2.")));
+    assert!(names(&cluster.nodes.data_dir(3)).iter().any(|name| name.starts_with("damaged.2.")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_nodes_do_not_bootstrap_and_report_why_they_wait() {
-    let mut cluster = Cluster::found();
+    let mut cluster = found(|_| ());
     let client = cluster.client();
     client.put("key", "value").await.expect("a majority is up");
     for node in 1..=3 {
         cluster.stop(node).await;
-        damage(&cluster.data(node));
+        damage(&cluster.nodes.data_dir(node));
     }
     (1..=3).for_each(|node| cluster.launch(node));
     let status = cluster.until(1, |status| status.refusal == Some(Refusal::Damaged)).await;
@@ -206,7 +129,7 @@ fn decay(folder: &Path, offset: u64) {
 /// consumer's reads, and the followers need their scrub.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
-    let mut cluster = Cluster::found_with(|config| {
+    let mut cluster = found(|config| {
         let mut partitioning = Partitioning::default();
         partitioning.replicas.tail_bytes = 0;
         config.partitioning = Some(partitioning);
@@ -222,32 +145,32 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
         producer.send(Record { key: None, value: value(offset).into() }).await.expect("it is written");
     }
     let leaders = async |cluster: &Cluster| {
-        let raft = cluster.until(1, |_| true).await.raft.expect("it is formed");
+        let raft = cluster.status(1).await.raft.expect("it is formed");
         let route = partitions.route("orders", RouteBy::Partition(0)).expect("it is led");
         (raft.term, raft.leader, route)
     };
     let before = leaders(&cluster).await;
     for (node, offsets) in [(1, [0, 4, 6]), (2, [1, 4, 5]), (3, [2, 5, 6])] {
-        offsets.into_iter().for_each(|offset| decay(&cluster.data(node), offset));
+        offsets.into_iter().for_each(|offset| decay(&cluster.nodes.data_dir(node), offset));
     }
 
     let (mut consumer, mut values) =
         (Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest), Vec::new());
     while values.len() < 10 {
-        let next = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time");
+        let next = tokio::time::timeout(LONG_PATIENCE, consumer.next()).await.expect("in time");
         values.extend(next.expect("a replica has it").into_iter().map(|consumed| consumed.record.value));
     }
     assert_eq!(values, (0..10).map(value).collect::<Vec<_>>());
     for node in 1..=3 {
-        cluster.until_repaired(node, 3).await;
+        until_repaired(&cluster, node, 3).await;
     }
     assert_eq!(leaders(&cluster).await, before);
     for node in 1..=3 {
         cluster.stop(node).await;
         let owner =
-            Owner { cluster: "repair".parse().expect("a name"), node: NodeId::new(node).expect("not 0") };
-        let folder = SystemFolder::claim(&cluster.data(node)).expect("the node has stopped");
+            Owner { cluster: "test".parse().expect("a name"), node: NodeId::new(node).expect("not 0") };
+        let folder = SystemFolder::claim(&cluster.nodes.data_dir(node)).expect("the node has stopped");
         SegmentStorage::open(folder, &owner, 0).expect("a full read finds no damage");
-        assert!(!names(&cluster.data(node)).iter().any(|name| name.starts_with("damaged")));
+        assert!(!names(&cluster.nodes.data_dir(node)).iter().any(|name| name.starts_with("damaged")));
     }
 }

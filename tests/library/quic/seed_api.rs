@@ -7,7 +7,7 @@ use rivven_cluster::config::Settings;
 use rivven_cluster::quic::{RaftConfig, RaftNode, RaftNodeError};
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{PATIENCE, free_addresses};
+use crate::quic::harness::{PATIENCE, free_addresses, shut_down};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_nodes_start_from_their_published_fields() {
@@ -28,9 +28,7 @@ async fn raft_nodes_start_from_their_published_fields() {
     assert_eq!(node3.client().get("colour").await.unwrap().as_deref(), Some(&b"blue"[..]));
     let status = node2.status().await.unwrap();
     assert_eq!(status.raft.unwrap().voters.len(), 3);
-    for node in [node1, node2, node3] {
-        node.shutdown().await.unwrap();
-    }
+    shut_down([node1, node2, node3]).await;
 }
 
 /// A node that is dropped votes no more, acknowledges nothing, and frees its port and its folder.
@@ -58,9 +56,7 @@ async fn a_node_stops_when_it_is_dropped() {
     };
     let node2 = timeout(PATIENCE, again).await.expect("its port and its folder are free");
     assert_eq!(node2.client().get("key").await.unwrap().as_deref(), Some(&b"1"[..]));
-    for node in [node1, node2] {
-        node.shutdown().await.unwrap();
-    }
+    shut_down([node1, node2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

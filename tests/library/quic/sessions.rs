@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Caller, Limits};
-use rivven_cluster::quic::{Client, ClientError, NodeBuilder, RunningNode};
+use rivven_cluster::node::{Caller, Config, Limits};
+use rivven_cluster::quic::{Client, ClientError, RunningNode};
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::quic::harness::{Nodes, authority, issue};
-use crate::support::{self, node};
+use crate::support::node;
 
 const MIB: usize = 1024 * 1024;
 
@@ -46,12 +46,9 @@ impl StateMachine for Counter {
 /// Starts a cluster of one node, and a client.
 fn start(limits: Limits) -> (Nodes, RunningNode, Client) {
     let (nodes, authority) = (Nodes::new(1), authority());
-    let mut config = support::config(1, 1);
-    (config.address, config.limits) = (nodes.addresses[&1].clone(), limits);
-    let (bind, data_dir) = (nodes.address(1), nodes.folder.path().join("node-1"));
+    let config = Config { limits, ..nodes.config(1) };
     let credentials = issue(&authority, "test", Caller::Node(node(1)));
-    let launch = NodeBuilder::new(config, bind, data_dir, credentials);
-    let running = launch.start(Counter::default(), ()).expect("it starts");
+    let running = nodes.builder(config, credentials).start(Counter::default(), ()).expect("it starts");
     let client = nodes.client(&issue(&authority, "test", Caller::Client));
     (nodes, running, client)
 }

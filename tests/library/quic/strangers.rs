@@ -13,13 +13,12 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::quic::{
     Authority, Client, ConnectionLimits, Credentials, Identity, RenewalError, RunningNode,
 };
-use rivven_cluster::raft::Role;
 use rivven_cluster::session::Proposal;
 use rivven_cluster::wire::Frame;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{Nodes, PATIENCE, authority, issue, status, until};
+use crate::quic::harness::{Nodes, PATIENCE, authority, is_leader, issue, status, until};
 use crate::quic::stranger::{Stranger, issue_expired};
 use crate::support::node;
 
@@ -40,10 +39,7 @@ impl Cluster {
         let (mut nodes, authority) = (Nodes::new(1), authority());
         (nodes.limits, nodes.gossip) = (limits, true);
         let running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
-        until(&running, "a leader", |status| {
-            status.raft.as_ref().is_some_and(|raft| raft.role == Role::Leader)
-        })
-        .await;
+        until(&running, "a leader", is_leader).await;
         let client = nodes.client(&issue(&authority, "test", Caller::Client));
         let cluster = Cluster { nodes, authority, running, client, counts, _recorder: guard };
         cluster.goes_on().await;
@@ -93,6 +89,18 @@ impl Cluster {
             tokio::spawn(async move { stranger.knock(deaf).await });
         }
         self.turns_away("crowd").await;
+    }
+
+    /// Opens the remaining connections of an address that may have three.
+    async fn use_up_connections(&self, client: &Stranger) -> Vec<quinn::Connection> {
+        let mut connected = Vec::new();
+        for _ in 0..2 {
+            // The client of the cluster itself already has the first of the three connections.
+            let connection = client.connect(self.address()).await.expect("a handshake");
+            assert!(!asks(&connection, Request::Status).await.is_empty(), "there is room");
+            connected.push(connection);
+        }
+        connected
     }
 
     async fn goes_on(&self) {
@@ -306,13 +314,7 @@ async fn connection_limit_rejects_clients_but_not_nodes() {
     let limits = ConnectionLimits { client_connections_max: 6, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     let client = cluster.stranger(Caller::Client);
-    let mut connected = Vec::new();
-    for _ in 0..2 {
-        // The client of the cluster itself already has the first of the three connections.
-        let connection = client.connect(cluster.address()).await.expect("a handshake");
-        assert!(!asks(&connection, Request::Status).await.is_empty(), "there is room");
-        connected.push(connection);
-    }
+    let connected = cluster.use_up_connections(&client).await;
     let closed = timeout(PATIENCE, client.knock(cluster.address())).await.expect("there is no room");
     assert!(closed.to_string().contains("serves 6 clients at most"), "{closed}");
     assert_eq!(cluster.turned_away("full"), 1);
@@ -348,13 +350,7 @@ async fn operators_have_reserved_connections_when_the_client_limit_is_reached() 
     let limits = ConnectionLimits { client_connections_max: 6, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     let client = cluster.stranger(Caller::Client);
-    let mut connected = Vec::new();
-    for _ in 0..2 {
-        // The client of the cluster itself already has the first of the three connections.
-        let connection = client.connect(cluster.address()).await.expect("a handshake");
-        assert!(!asks(&connection, Request::Status).await.is_empty(), "there is room");
-        connected.push(connection);
-    }
+    let connected = cluster.use_up_connections(&client).await;
     timeout(PATIENCE, client.knock(cluster.address())).await.expect("there is no room");
     let operator = cluster.stranger(Caller::Operator);
     let connection = operator.connect(cluster.address()).await.expect("let in");

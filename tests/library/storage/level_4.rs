@@ -4,7 +4,6 @@
 //! A single node set the key `limit` twice, before any transaction. Then a client took the lock `job`, and another one overwrote
 //! its key. Level 5 executes both differently. The log also has the hashes of the answers and of the state that the node computed.
 
-use std::path::Path;
 use std::time::Duration;
 
 use rivven_cluster::driver::{Owner, SegmentStorage, Storage, SystemFolder};
@@ -16,23 +15,11 @@ use rivven_cluster::session::Proposal;
 use rivven_cluster::state_machine::StateMachine as _;
 
 use crate::cluster::{Cluster, id};
-
-/// Length of the log with its zeros, in bytes.
-const LOG_BYTES: usize = 16 * 1024 * 1024;
+use crate::storage::released::copy_of;
 
 /// Starts the node on a copy of its folder, and lets it replay the log.
 fn replayed() -> Cluster<KeyValue> {
-    let folder = tempfile::tempdir().unwrap();
-    for file in
-        std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/level-4")).unwrap()
-    {
-        let file = file.unwrap();
-        let mut bytes = std::fs::read(file.path()).unwrap();
-        if file.file_name().to_string_lossy().starts_with("log-") {
-            bytes.resize(LOG_BYTES, 0);
-        }
-        std::fs::write(folder.path().join(file.file_name()), bytes).unwrap();
-    }
+    let folder = copy_of("level-4");
     let owner = Owner { cluster: "prod".parse().unwrap(), node: id(1) };
     let mut storage = SegmentStorage::open(SystemFolder::claim(folder.path()).unwrap(), &owner, 7).unwrap();
     let mut cluster = Cluster::new(1, Limits::default(), ());

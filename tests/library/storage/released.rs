@@ -37,10 +37,10 @@ fn owner(id: u64) -> Owner {
     Owner { cluster: "prod".parse().expect("a sound name"), node: node(id) }
 }
 
-/// Returns a copy of node 3's folder.
-fn segments() -> tempfile::TempDir {
+/// Returns a copy of a released data directory, with the zeros at the end of its log.
+pub fn copy_of(name: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(released("segments")).unwrap() {
+    for file in std::fs::read_dir(released(name)).unwrap() {
         let file = file.unwrap();
         let mut bytes = std::fs::read(file.path()).unwrap();
         if file.file_name().to_string_lossy().starts_with("log-") {
@@ -110,7 +110,7 @@ fn leads_alone(storage: &mut impl Storage, durable: Durable, id: u64) {
 
 #[test]
 fn released_segment_log_opens_intact_and_its_node_can_recover_alone() {
-    let folder = segments();
+    let folder = copy_of("segments");
     let mut storage = open(folder.path());
     let durable = storage.recover().unwrap();
     durable.check(node(3)).unwrap();

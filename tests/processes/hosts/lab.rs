@@ -12,6 +12,7 @@ use std::process::{Child, Command, Output, Stdio};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::names::{NameServer, Names};
+use crate::commands::send_signal;
 pub use crate::waiting::until;
 
 /// Port of all nodes.
@@ -259,8 +260,7 @@ impl Host {
     /// Sends a signal to the node, and waits for its end.
     pub fn stop(&mut self, signal: &str) {
         let Some(mut node) = self.node.take() else { return };
-        let sent = Command::new("kill").args([signal, &node.id().to_string()]).status();
-        assert!(sent.expect("there is `kill`").success());
+        send_signal(node.id(), signal);
         node.wait().expect("it is ours");
     }
 

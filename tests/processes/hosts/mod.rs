@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use self::lab::{Host, Lab, copy, until};
 
+use crate::commands::succeeded;
+
 /// Three machines whose nodes list each other. Node N has the address 10.77.0.1N.
 fn three(lab: &Lab) -> [Host; 3] {
     lab.names.set("node1", &[11]);
@@ -25,14 +27,11 @@ fn three(lab: &Lab) -> [Host; 3] {
 }
 
 fn put(host: &Host, value: &str) {
-    let put = host.rivven(&["kv", "put", "key", value]);
-    assert!(put.status.success(), "{}", String::from_utf8_lossy(&put.stderr));
+    succeeded(&host.rivven(&["kv", "put", "key", value]));
 }
 
 fn get(host: &Host) -> String {
-    let got = host.rivven(&["kv", "get", "key"]);
-    assert!(got.status.success(), "{}", String::from_utf8_lossy(&got.stderr));
-    String::from_utf8_lossy(&got.stdout).trim().to_owned()
+    succeeded(&host.rivven(&["kv", "get", "key"])).trim().to_owned()
 }
 
 /// Each lookup takes five seconds then, longer than any attempt to connect.

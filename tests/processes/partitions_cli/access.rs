@@ -2,13 +2,14 @@
 
 use std::fs::{self, File};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rivven_cluster::config::ClientFile;
 
 use crate::partitions_cli::{PARTITIONING, active, fed};
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::support::{Nodes, rivven, text};
+use crate::waiting::retry;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 
@@ -83,15 +84,11 @@ impl Site {
 
     /// Waits until the output of one of these processes has a line with all of these parts.
     fn logs(&self, numbers: &[u64], parts: &[&str]) {
-        let began = Instant::now();
-        loop {
+        retry(|| {
             let all: String = numbers.iter().map(|number| self.read(&format!("{number}.log"))).collect();
-            if all.lines().any(|line| parts.iter().all(|part| line.contains(part))) {
-                return;
-            }
-            assert!(began.elapsed() < PATIENCE, "no line has {parts:?}:\n{all}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            let is_logged = all.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+            if is_logged { Ok(()) } else { Err(format!("no line has {parts:?}:\n{all}")) }
+        });
     }
 
     /// Starts a watch as the process with this number, and waits until it has delivered a change.

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::commands::succeeds;
 use crate::partitions_cli::{PARTITIONING, active, fed};
 use crate::support::{Nodes, rivven, text};
 
@@ -38,12 +39,6 @@ impl Nodes {
         lines.sort();
         lines
     }
-}
-
-fn succeeds(arguments: &[&str]) -> String {
-    let output = rivven(arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
-    text(&output.stdout)
 }
 
 fn fails(arguments: &[&str]) -> String {
@@ -151,8 +146,7 @@ fn token_is_created_as_soon_as_a_new_cluster_is_ready() {
 #[test]
 fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
     let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
-    nodes.configure(2, &[]);
-    nodes.run(2);
+    nodes.run_with_peers(2, &[]);
     nodes.until(&["node", "list"], 2, |listed| active(listed) == [2]);
     nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 2);
     for lines in ["before\n", "damaged 1\ndamaged 2\ndamaged 3\n", "after\n", "damaged 5\n", "last\n"] {

@@ -16,8 +16,7 @@ fn peak_kib(nodes: &Nodes) -> u64 {
 #[test]
 fn node_with_a_small_state_stays_within_the_default_budget() {
     let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
-    nodes.configure(1, &[]);
-    nodes.run(1);
+    nodes.run_with_peers(1, &[]);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1]);
     nodes.shown(&["topic", "create", "orders", "--partitions", "200"], 1);
     fed(&["produce", "orders", "--config", &nodes.config(1)], &format!("{:0999}\n", 0).repeat(160_000));

@@ -1,9 +1,6 @@
 //! Topics and partitions by the command line: real processes, a node that is killed, one that joins and one that is
 //! drained.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
-
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use serde_json::Value;
 
@@ -16,19 +13,12 @@ mod offline;
 mod positions;
 mod recovery;
 
+use crate::commands::{succeeded, with_input};
 use crate::support::{Nodes, rivven, text};
 use crate::waiting::until;
 
 const PARTITIONING: &str =
     "  partitioning: {fence_delay_ms: 2000, unfence_hold_ms: 1000, moves_per_node: 8}\n";
-
-impl Nodes {
-    fn shown(&self, arguments: &[&str], by: u64) -> String {
-        let shown = rivven(&[arguments, &["--config", &self.config(by)]].concat());
-        assert!(shown.status.success(), "{arguments:?}: {}", text(&shown.stderr));
-        text(&shown.stdout)
-    }
-}
 
 fn a_new_cluster_has_all_features(nodes: &Nodes) {
     let highest = format!("at feature level {FEATURE_LEVEL}");
@@ -58,19 +48,9 @@ fn how_much_is_kept_is_configured(nodes: &Nodes) {
 }
 
 /// Runs a command with these lines as its input.
+#[track_caller]
 fn fed(arguments: &[&str], lines: &str) -> String {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the program runs");
-    let mut stdin = process.stdin.take().expect("it reads");
-    stdin.write_all(lines.as_bytes()).expect("it reads");
-    drop(stdin);
-    let output = process.wait_with_output().expect("it ends");
-    assert!(output.status.success(), "{arguments:?}");
-    text(&output.stdout)
+    succeeded(&with_input(arguments, lines.as_bytes()))
 }
 
 fn active(nodes: &Value) -> Vec<u64> {
@@ -156,8 +136,7 @@ fn partitions_fail_over_after_kills_and_rebalance_on_join_and_drain() {
     // A fourth node joins. The moves are shown before they begin, and even before the node starts.
     let foreseen = nodes.shown(&["plan", "show", "--with", "4"], 1);
     assert!(foreseen.contains("copy 48 replicas"), "{foreseen}");
-    nodes.configure(4, &[2]);
-    nodes.run(4);
+    nodes.run_with_peers(4, &[2]);
     nodes.until(&["node", "list"], 4, |listed| active(listed) == [1, 2, 3, 4]);
     let planned = nodes.until(&["plan", "show"], 4, |plan| plan["certificate"]["moves"] == 48);
     assert_eq!((&planned["active"], &planned["certificate"]["moves_bound"]), (&Value::Null, &48.into()));
@@ -169,8 +148,7 @@ fn partitions_fail_over_after_kills_and_rebalance_on_join_and_drain() {
     assert_eq!(done["changes"], serde_json::json!([]), "nothing is left to be moved");
 
     // One node is drained, and has no replica any more.
-    let drained = nodes.operate(&["node", "drain", "2"], 3);
-    assert!(drained.status.success(), "{}", text(&drained.stderr));
+    succeeded(&nodes.operate(&["node", "drain", "2"], 3));
     nodes.until(&["node", "list"], 1, |listed| listed[1]["node"] == 2 && listed[1]["replicas"] == 0);
     nodes.until(&["topic", "describe", "orders"], 4, |topic| looks(topic).1 == 192);
     // The records from the beginning have moved as well.

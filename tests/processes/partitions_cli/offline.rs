@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use crate::commands::succeeded;
 use crate::partitions_cli::{PARTITIONING, active, fed};
 use crate::support::{Nodes, rivven, text};
 
@@ -60,8 +61,7 @@ fn stopped_node_can_be_inspected_and_restored_from_a_backup_after_total_loss() {
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     // In the end, one replica alone must be enough.
     let topic = ["topic", "create", "orders", "--partitions", "2", "--min-in-sync", "1"];
-    let created = nodes.operate(&topic, 1);
-    assert!(created.status.success(), "{}", text(&created.stderr));
+    succeeded(&nodes.operate(&topic, 1));
     nodes.until(&["topic", "describe", "orders"], 1, |topic| {
         let partitions = topic["partitions"].as_array().cloned().unwrap_or_default();
         partitions.len() == 2 && partitions.iter().all(|partition| partition["leader"].is_u64())

@@ -38,8 +38,7 @@ fn salvage(nodes: &mut Nodes) {
 #[test]
 fn no_record_is_skipped_whatever_happens_to_the_topic() {
     let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
-    nodes.configure(1, &[]);
-    nodes.run(1);
+    nodes.run_with_peers(1, &[]);
     nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
     nodes.shown(&["topic", "create", "orders", "--partitions", "1", "--keep-seconds", "7d"], 1);
     produce(&nodes, 0..10);
@@ -92,8 +91,7 @@ fn no_record_is_skipped_whatever_happens_to_the_topic() {
 fn count_stops_at_a_stored_position_that_no_other_cluster_accepts() {
     let start = || {
         let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
-        nodes.configure(1, &[]);
-        nodes.run(1);
+        nodes.run_with_peers(1, &[]);
         nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
         nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
         produce(&nodes, 0..10);

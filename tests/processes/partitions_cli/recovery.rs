@@ -1,10 +1,10 @@
 //! A cluster of which only one node or one backup is left: it serves the remaining data, and grows again.
-use std::process::Command;
 
 use serde_json::Value;
 
+use crate::commands::{send_signal, succeeded};
 use crate::partitions_cli::{PARTITIONING, active, fed};
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, text};
 
 const LINES: &str = "tea\ncoffee\nwater\nmilk\n";
 
@@ -12,8 +12,7 @@ impl Nodes {
     /// Stops a node as a service manager does.
     fn stop(&mut self, node: u64) {
         let mut process = self.processes.remove(&node).expect("it runs");
-        let told = Command::new("kill").args(["-TERM", &process.id().to_string()]).status();
-        assert!(told.expect("there is a kill").success());
+        send_signal(process.id(), "-TERM");
         assert!(process.wait().expect("it ends").success());
     }
 
@@ -28,12 +27,6 @@ impl Nodes {
     fn consumed(&self, topic: &str, by: u64) -> usize {
         self.until(&["topic", "describe", topic], by, |topic| leaderless(topic) == Some(0));
         self.shown(&["consume", topic], by).lines().count()
-    }
-
-    fn offline_by(&self, arguments: &[&str], node: u64) -> String {
-        let done = rivven(&[arguments, &["--config", &self.config(node)]].concat());
-        assert!(done.status.success(), "{arguments:?}: {}", text(&done.stderr));
-        text(&done.stdout)
     }
 }
 
@@ -62,7 +55,7 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
     fed(&["produce", "orders", "--config", &nodes.config(1)], LINES);
     (1..=3).for_each(|node| nodes.kill(node));
 
-    let told = nodes.offline_by(&["recover", "--unsafe", "--yes"], 3);
+    let told = nodes.shown(&["recover", "--unsafe", "--yes"], 3);
     assert!(told.contains("4 complete, 0 incomplete, 2 missing"), "{told}");
     nodes.run(3);
     assert_eq!(nodes.consumed("orders", 3), 4);
@@ -81,11 +74,9 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
     fed(&["produce", "scattered", "--config", &nodes.config(3)], LINES);
     assert_eq!(nodes.consumed("scattered", 3), 4);
 
-    nodes.configure(4, &[3]);
-    nodes.run(4);
+    nodes.run_with_peers(4, &[3]);
     nodes.until(&["node", "list"], 3, |listed| active(listed) == [3, 4]);
-    let started = nodes.operate(&["plan", "start"], 3);
-    assert!(started.status.success(), "{}", text(&started.stderr));
+    succeeded(&nodes.operate(&["plan", "start"], 3));
     nodes.until(&["topic", "describe", "orders"], 4, |topic| in_sync(topic) == 6);
     assert_eq!(nodes.consumed("orders", 4), 8);
 }
@@ -111,14 +102,14 @@ fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {
     }
     nodes.stop(2);
     let file = nodes.folder.path().join("node-2.backup").display().to_string();
-    nodes.offline_by(&["backup", "--out", &file], 2);
+    nodes.shown(&["backup", "--out", &file], 2);
     nodes.kill(1);
     nodes.kill(3);
     // The backup is restored twice. The second time, the node must not mistake the processes of the first time for
     // its own.
     for _ in 0..2 {
         std::fs::remove_dir_all(nodes.folder.path().join("data-2")).expect("it is ours");
-        nodes.offline_by(&["restore", "--from", &file, "--unsafe", "--yes"], 2);
+        nodes.shown(&["restore", "--from", &file, "--unsafe", "--yes"], 2);
         nodes.run(2);
         assert_eq!(nodes.consumed("orders", 2), 4);
         fed(&["produce", "orders", "--config", &nodes.config(2)], LINES);

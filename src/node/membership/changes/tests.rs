@@ -71,6 +71,13 @@ fn member_needed_for_quorum_is_not_removed() {
     assert!(matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })]), "{outputs:?}");
 }
 
+fn leader_of_three() -> Node<KeyValue> {
+    let mut node = leader();
+    catch_up(&mut node);
+    with_third_voter(&mut node);
+    node
+}
+
 /// A third voter, so that there is a majority without it.
 fn with_third_voter(node: &mut Node<KeyValue>) {
     for step in [Step::AddLearner(id(3)), Step::Promote(id(3))] {
@@ -83,9 +90,7 @@ fn with_third_voter(node: &mut Node<KeyValue>) {
 
 #[test]
 fn a_member_with_a_damaged_disk_is_suspended_once_it_confirms_the_damage() {
-    let mut node = leader();
-    catch_up(&mut node);
-    with_third_voter(&mut node);
+    let mut node = leader_of_three();
     let outputs = announce(&mut node, 3, says(3, 5, Life::Damaged, None));
     let [Notice::Prove(question)] = notices(&outputs)[..] else { panic!("{outputs:?}") };
     assert!(node.membership().unwrap().contains(id(3)), "it may have said so long ago");
@@ -151,9 +156,7 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
 
 #[test]
 fn only_operators_change_members_but_a_node_may_leave() {
-    let mut node = leader();
-    catch_up(&mut node);
-    with_third_voter(&mut node);
+    let mut node = leader_of_three();
     let mut ask = |from, steps: Vec<Step>| {
         let request = crate::node::Request::ChangeMembers(steps);
         node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from, request });
@@ -349,9 +352,7 @@ fn unresponsive_standby_is_not_promoted_automatically_or_manually() {
 
 #[test]
 fn departing_leader_transfers_leadership_to_a_remaining_voter() {
-    let mut node = leader();
-    catch_up(&mut node);
-    with_third_voter(&mut node);
+    let mut node = leader_of_three();
     acknowledge(&mut node, 3);
     settle(&mut node);
     let outputs = change(&mut node, vec![Step::Remove(id(1)), Step::Remove(id(3))]);
@@ -375,9 +376,7 @@ fn departing_leader_replaced_by_learners_completes_the_change() {
 
 #[test]
 fn a_voter_that_was_demoted_stays_a_learner_until_it_is_promoted() {
-    let mut node = leader();
-    catch_up(&mut node);
-    with_third_voter(&mut node);
+    let mut node = leader_of_three();
     let member = || says(3, 0, Life::Member, None);
     announce(&mut node, 3, member());
     change(&mut node, vec![Step::Demote(id(3))]);
@@ -399,9 +398,7 @@ fn a_voter_that_was_demoted_stays_a_learner_until_it_is_promoted() {
 
 #[test]
 fn a_demotion_is_in_the_directory_before_it_is_in_the_membership() {
-    let mut node = leader();
-    catch_up(&mut node);
-    with_third_voter(&mut node);
+    let mut node = leader_of_three();
     announce(&mut node, 3, says(3, 0, Life::Member, None));
     change(&mut node, vec![Step::Demote(id(3))]);
     let last = node.indexes().unwrap().last;

@@ -13,8 +13,7 @@ use crate::cluster_state::session::ClusterTime;
 use crate::node::tests::{config, elected, formed, id, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Partitioning, Request};
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Outcome, Recovery, Refusal, TopicSpec};
-use crate::partition::retention::Retention;
+use crate::partition::metadata::{Outcome, Refusal, TopicSpec};
 use crate::raft::Position;
 
 /// The state after these, of which the first stands at 1.
@@ -46,13 +45,7 @@ const PLACE: PartitionId = PartitionId { topic: TopicId::new(9), number: 0 };
 
 /// A partition moves from nodes 1 and 3 to 2 and 4, and is complete on 1 and 2.
 fn moving() -> ClusterState {
-    let spec = TopicSpec {
-        name: "orders".to_owned(),
-        replicas: 2,
-        min_in_sync: 2,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("orders", 2, 2);
     let target = vec![id(2), id(4)];
     let alteration = Alteration {
         partition: PLACE,

@@ -15,12 +15,11 @@ use crate::node::{
     Caller, Config, Durable, Event, Input, Limits, Node, Output, Partitioning, Rejection, Reply, Request,
 };
 use crate::partition::log::{Entry, Logs, Room};
-use crate::partition::metadata::{Alteration, Command, FenceReason, Outcome, Recovery, TopicSpec};
+use crate::partition::metadata::{Alteration, Command, FenceReason, Outcome, TopicSpec};
 use crate::partition::records::{self, Record};
 use crate::partition::replica::io::{Acks, Fetch};
 use crate::partition::replicas;
 use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
-use crate::partition::retention::Retention;
 use crate::raft::{Body, Position};
 
 /// Node 1 of two, which leads, and has a part in partitions.
@@ -64,13 +63,7 @@ fn order(command: Command) -> Request {
 
 fn topic(assignment: &[NodeId]) -> Command {
     let replicas = u16::try_from(assignment.len()).unwrap();
-    let spec = TopicSpec {
-        name: "t".to_owned(),
-        replicas,
-        min_in_sync: 1,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("t", replicas, 1);
     Command::CreateTopic { spec, assignments: vec![assignment.to_vec()] }
 }
 

@@ -24,7 +24,6 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
-use crate::partition::retention::Retention;
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{self, Step};
 
@@ -134,8 +133,7 @@ impl Fixture {
 }
 
 fn new_topic(name: &str) -> Command {
-    let (name, retention) = (name.to_owned(), Retention::default());
-    let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery: Recovery::Manual, retention };
+    let spec = TopicSpec::for_test(name, 1, 1);
     Command::CreateTopic { spec, assignments: vec![vec![id(LEADER)]] }
 }
 

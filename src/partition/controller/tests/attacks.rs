@@ -122,13 +122,7 @@ fn no_copy_starts_while_retained_replica_is_down() {
     let mut world = World::new(6, 0);
     let replace_after = Duration::ZERO;
     world.controller = Controller::start(Settings { replace_after, ..Settings::default() }, world.now);
-    let spec = TopicSpec {
-        name: "t".into(),
-        replicas: 3,
-        min_in_sync: 2,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test("t", 3, 2);
     let assignments = (0..20).map(|_| vec![id(1), id(2), id(3)]).collect();
     world.execute(Command::CreateTopic { spec, assignments }).unwrap();
     world.pass(SECOND * 10);

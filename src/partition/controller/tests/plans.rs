@@ -3,7 +3,6 @@
 use super::*;
 use crate::partition::metadata::PlanPart;
 use crate::partition::planner::Change;
-use crate::partition::retention::Retention;
 
 fn submit(world: &mut World, changes: Vec<Change>) {
     let part = PlanPart::First { last: world.metadata.last_plan() };
@@ -178,18 +177,8 @@ fn large_plan_is_submitted_in_parts_and_canceled_if_left_incomplete() {
     assert_eq!(begun, 1);
 }
 
-/// Seed 2744 of the pure world.
-#[test]
-fn partition_with_all_replicas_lost_does_not_block_other_moves() {
-    let mut world = World::new(6, 20);
-    let spec = TopicSpec {
-        name: "lost".to_owned(),
-        replicas: 3,
-        min_in_sync: 2,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
-    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }).unwrap();
+/// Fences nodes 1 to 3 for disk failures, and restarts them.
+fn lose_three_disks(world: &mut World) {
     for node in 1..=3 {
         let record = world.metadata.node(id(node)).unwrap();
         let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Disk);
@@ -197,6 +186,15 @@ fn partition_with_all_replicas_lost_does_not_block_other_moves() {
         world.restart(node);
     }
     world.pass(SECOND * 10);
+}
+
+/// Seed 2744 of the pure world.
+#[test]
+fn partition_with_all_replicas_lost_does_not_block_other_moves() {
+    let mut world = World::new(6, 20);
+    let spec = TopicSpec::for_test("lost", 3, 2);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }).unwrap();
+    lose_three_disks(&mut world);
     assert_eq!(world.active().len(), 6);
     assert!(world.metadata.leaderless().next().is_some(), "no complete replica is left");
     drain(&mut world, 6, true);
@@ -210,13 +208,7 @@ fn uncopyable_partition_does_not_consume_move_limit() {
     let mut world = World::new(6, 20);
     let limits = steps::Limits { per_node: 1, total: 1 };
     world.controller = Controller::start(Settings { limits, ..Settings::default() }, world.now);
-    for node in 1..=3 {
-        let record = world.metadata.node(id(node)).unwrap();
-        let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Disk);
-        world.execute(Command::FenceNode { node: id(node), epoch, seen, reason }).unwrap();
-        world.restart(node);
-    }
-    world.pass(SECOND * 10);
+    lose_three_disks(&mut world);
     let lost: Vec<PartitionId> = world.metadata.leaderless().collect();
     assert!(!lost.is_empty());
     let mut changes = Vec::new();
@@ -234,8 +226,7 @@ fn uncopyable_partition_does_not_consume_move_limit() {
 #[test]
 fn move_waiting_for_evacuated_node_is_redirected() {
     let mut world = World::new(6, 0);
-    let (name, retention) = ("moves".to_owned(), Retention::default());
-    let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
+    let spec = TopicSpec::for_test("moves", 3, 2);
     world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }).unwrap();
     let (partition, record) = world.partitions().remove(0);
     let (epoch, target) = (record.epoch, vec![id(1), id(4), id(5)]);
@@ -261,8 +252,7 @@ fn move_waiting_for_evacuated_node_is_redirected() {
 #[test]
 fn slow_copy_of_an_at_risk_partition_is_not_started_again() {
     let mut world = World::new(5, 0);
-    let (name, retention) = ("moves".to_owned(), Retention::default());
-    let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
+    let spec = TopicSpec::for_test("moves", 3, 2);
     let assignments = [3, 4].map(|third| vec![id(1), id(2), id(third)]).to_vec();
     world.execute(Command::CreateTopic { spec, assignments }).unwrap();
     world.die(3);

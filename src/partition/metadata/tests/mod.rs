@@ -144,14 +144,16 @@ impl World {
     }
 }
 
+impl TopicSpec {
+    /// Returns a topic with manual recovery and the default retention.
+    pub(crate) fn for_test(name: &str, replicas: u16, min_in_sync: u16) -> TopicSpec {
+        let (name, retention) = (name.to_owned(), Retention::default());
+        TopicSpec { name, replicas, min_in_sync, recovery: Recovery::Manual, retention }
+    }
+}
+
 fn create(name: &str, replicas: u16, min_in_sync: u16, assignments: &[&[u64]]) -> Command {
-    let spec = TopicSpec {
-        name: name.to_owned(),
-        replicas,
-        min_in_sync,
-        recovery: Recovery::Manual,
-        retention: Retention::default(),
-    };
+    let spec = TopicSpec::for_test(name, replicas, min_in_sync);
     Command::CreateTopic { spec, assignments: assignments.iter().map(|nodes| ids(nodes)).collect() }
 }
 

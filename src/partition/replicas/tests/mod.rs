@@ -10,7 +10,7 @@ use crate::base::id::{BootId, LogIndex, Offset, ProducerId, Token, TopicId};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::log::Logs;
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, Delta, Election, FenceReason, Outcome, Recovery, TopicSpec};
+use crate::partition::metadata::{Command, Delta, Election, FenceReason, Outcome, TopicSpec};
 use crate::partition::records::{self, Record};
 use crate::partition::replica;
 use crate::partition::replica::io::{Acks, Stamp};
@@ -78,13 +78,7 @@ impl World {
             sent: 0,
         };
         NODES.into_iter().for_each(|node| world.register(node));
-        let spec = TopicSpec {
-            name: "t".to_owned(),
-            replicas: 3,
-            min_in_sync: 2,
-            recovery: Recovery::Manual,
-            retention: Retention::default(),
-        };
+        let spec = TopicSpec::for_test("t", 3, 2);
         let assignment = |place: usize| (0..3).map(|next| id(NODES[(place + next) % 3])).collect();
         let assignments = (0..partitions).map(assignment).collect();
         let outcome = world.order(Command::CreateTopic { spec, assignments });

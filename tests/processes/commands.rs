@@ -1,0 +1,66 @@
+//! Runs commands of the binary, and sends signals to processes.
+
+use std::ffi::OsStr;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use crate::support::ports::free_address;
+use crate::support::{Nodes, rivven, text};
+
+impl Nodes {
+    /// Runs a command that must succeed with a node's configuration file, and returns its output.
+    #[track_caller]
+    pub fn shown(&self, arguments: &[&str], by: u64) -> String {
+        succeeds(&[arguments, &["--config", &self.config(by)]].concat())
+    }
+}
+
+/// Creates a directory with certificates and `1.yaml`, which ends with `more`. Returns it and the metrics port.
+pub fn prepare_node(more: &str) -> (tempfile::TempDir, u16) {
+    let folder = tempfile::tempdir().expect("a folder");
+    certs(folder.path());
+    let (port, metrics) = (free_address().port(), free_address().port());
+    let text = format!(
+        "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:{port}\"\n  data_dir: data\n  \
+         metrics_address: \"127.0.0.1:{metrics}\"\n  tls: {{ca: ca.pem, cert: node-1.pem, key: node-1.key}}\n{more}"
+    );
+    std::fs::write(folder.path().join("1.yaml"), text).expect("a writable folder");
+    (folder, metrics)
+}
+
+/// Creates the certificates for node 1.
+pub fn certs(folder: &Path) {
+    succeeds(&["certs", "--cluster", "prod", "--out", &folder.display().to_string(), "--nodes", "1"]);
+}
+
+/// Runs a command that must succeed, and returns its output.
+#[track_caller]
+pub fn succeeds(arguments: &[&str]) -> String {
+    succeeded(&rivven(arguments))
+}
+
+/// Checks that a command has succeeded, and returns its output.
+#[track_caller]
+pub fn succeeded(output: &Output) -> String {
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    text(&output.stdout)
+}
+
+/// Runs a command with these bytes as its input, and waits until it ends.
+pub fn with_input(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>, input: &[u8]) -> Output {
+    let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the program runs");
+    process.stdin.take().expect("piped").write_all(input).expect("it reads");
+    process.wait_with_output().expect("it ends")
+}
+
+/// Sends a signal, such as `-TERM`, to a process that must exist.
+pub fn send_signal(process: u32, signal: &str) {
+    assert!(Command::new("kill").args([signal, &process.to_string()]).status().expect("kill runs").success());
+}
