@@ -45,7 +45,7 @@ impl Pool {
 
 /// Waits for a job. Returns `None` if the thread is to end.
 fn next((queue, has_changed): &(Mutex<Queue>, Condvar)) -> Option<Job> {
-    let mut queue = lock(&queue);
+    let mut queue = lock(queue);
     queue.idle += 1;
     let waited =
         has_changed.wait_timeout_while(queue, IDLE_TIME, |queue| queue.jobs.is_empty() && !queue.is_closed);

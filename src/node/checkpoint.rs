@@ -37,7 +37,7 @@ impl<S> Node<S> {
         if !self.cx.outputs.is_empty() || self.cx.jobs.has_waiting() || self.halted.is_some() {
             return None;
         }
-Image::of(&self.cx, &self.state)
+        Image::of(&self.cx, &self.state)
     }
 }
 
@@ -60,11 +60,11 @@ impl Image {
     /// May panic if the image was deserialized from bytes that no node produced.
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
-let (cx, state) = self.into_parts();
-Node { cx, state, host: Host::new(state_machine), halted: None }
-}
+        let (cx, state) = self.into_parts();
+        Node { cx, state, host: Host::new(state_machine), halted: None }
+    }
 
-fn into_parts(self) -> (Context, State) {
+    fn into_parts(self) -> (Context, State) {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
         (cx.copy_with(raft), state)

@@ -9,7 +9,6 @@ use rivven_sim::checkers::Rule;
 use rivven_sim::cluster::search::inevitable;
 use rivven_sim::kit::report::Picture;
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options};
 
 /// The arguments of `inevitable`.

@@ -43,12 +43,15 @@ fn an_edited_scenario_loads_and_a_misspelt_field_is_reported() {
 
 #[test]
 fn a_closed_pipe_does_not_change_the_exit_code() {
-    let narrated = ["stores --seed 1 --narrate", "stores --seed 2 --narrate", "replicas --narrate", "swim --narrate"];
-for (arguments, code) in narrated.map(|line| (line, 0)).into_iter().chain([("run --seed 3", 0), ("replay absent", 2)]) {
+    let narrated =
+        ["stores --seed 1 --narrate", "stores --seed 2 --narrate", "replicas --narrate", "swim --narrate"];
+    for (arguments, code) in
+        narrated.map(|line| (line, 0)).into_iter().chain([("run --seed 3", 0), ("replay absent", 2)])
+    {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-sim"));
-command.env("RUST_LOG", "warn").stderr(writer.try_clone().expect("a pipe"));
+        command.env("RUST_LOG", "warn").stderr(writer.try_clone().expect("a pipe"));
         let status = command.args(arguments.split(' ')).stdout(writer).status().expect("it runs");
         assert_eq!(status.code(), Some(code), "{arguments}");
     }

@@ -202,7 +202,7 @@ impl Transfers {
     /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
-        let [limit, piece] = [outgoing.window.limit(), outgoing.window.piece()].map(|bytes| to_u64(bytes));
+        let [limit, piece] = [outgoing.window.limit(), outgoing.window.piece()].map(to_u64);
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
         let window = outgoing.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
         let is_first = |outgoing: &Outgoing| outgoing.parcel.length == 0 && outgoing.sent == 0;

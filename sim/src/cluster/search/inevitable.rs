@@ -4,8 +4,8 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use crate::cluster::scenario::Scenario;
-use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::app::Application;
+use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::pure::World;
 use crate::cluster::world::{Options, contain};
 use crate::kit::rule::Rule;

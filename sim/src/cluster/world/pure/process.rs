@@ -167,7 +167,7 @@ impl<M: StateMachine> Process<M> {
         let Some(image) = node.image() else { return 0 };
         let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
         let written = encode_image(&image);
-**node = decode_image(&written).restore(machine);
+        **node = decode_image(&written).restore(machine);
         self.held.attach(node);
         let again = node.image().expect("a restored node has nothing to say");
         assert_eq!(encode_image(&again), written, "a restored node has the same image");
