@@ -16,11 +16,14 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "base < application < raft swim partition formation < cluster_state < node < wire < client flight \
-         < storage < driver < quic < config < bin proto guide",
+        "base < application raft swim partition formation < cluster_state < node < wire < flight \
+         < storage < client driver < quic < config < bin proto guide",
     ),
     ("sim/src", "printing < kit < cluster < components < cli guide released"),
 ];
+
+/// Modules that re-export items of a higher layer under their released paths.
+const FACADES: &[&str] = &["client", "cluster::storage"];
 
 /// The entries of `src` that may have side effects. All others are the cores.
 const WITH_IO: &[&str] = &["storage", "driver", "quic", "config", "bin"];
@@ -199,7 +202,7 @@ fn from_root(module: &[String], path: &[String]) -> Option<Module> {
 }
 
 impl Imports {
-    /// Reads the imports and the qualified paths of a directory. Re-exports are not imports.
+    /// Reads the imports and the qualified paths of a directory. Re-exports within a layer are not imports.
     fn read(directory: &str) -> Imports {
         let mut imports = Imports::default();
         for (path, text) in all_sources().iter().filter(|(path, _)| !is_test(path)) {
@@ -226,7 +229,10 @@ impl Imports {
         let (code, tree) = exported.or_else(|| statement.split_once("\nuse ")).unwrap_or((statement, ""));
         for path in leaves(tree).iter().filter_map(|path| from_root(module, path)) {
             self.names.extend(path.last().map(|name| ((module.clone(), name.clone()), path.clone())));
-            self.paths.extend(exported.is_none().then(|| (module.clone(), path)));
+            let is_foreign = module.first().is_some_and(|part| path.first() != Some(part));
+            let is_import =
+                exported.is_none() || is_foreign && !FACADES.contains(&module.join("::").as_str());
+            self.paths.extend(is_import.then(|| (module.clone(), path)));
         }
         let paths = code.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
         let paths =

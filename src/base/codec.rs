@@ -225,6 +225,7 @@ pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Cod
 fn malformed(error: impl ToString) -> CodecError {
     CodecError::Malformed(error.to_string())
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,7 +15,7 @@ pub struct Seeds {
     /// First seed.
     #[arg(long, visible_alias = "from", default_value_t = 1)]
     pub seed: u64,
-    /// Number of seeds. The default is 1000, and 10000 for `replicas`.
+    /// Number of seeds. The default is 1000, and 10000 for `replicas`. Without this flag, `swim` measures instead.
     #[arg(long, alias = "chaos")]
     seeds: Option<u64>,
     /// Number of runs in parallel. The default is the number of CPUs.
@@ -32,7 +32,7 @@ pub struct Seeds {
 impl Seeds {
     /// Returns whether an argument asks for seeds to be run.
     pub fn are_requested(&self) -> bool {
-        self.seeds.is_some() || self.hunt.is_some() || self.narrate
+        self.seeds.is_some() || self.jobs.is_some() || self.hunt.is_some() || self.narrate
     }
 
     /// Runs the seeds, by default `seeds` of them. Returns whether all invariants held.

@@ -10,13 +10,13 @@ pub(super) const OWN_COMMAND: u8 = 0xfe;
 /// The keys of that state machine have the same prefix. If it does not report keys, the prefix is its only one.
 pub(super) const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
 
-/// Adds the prefix that makes [`WithMap`] route a command to your state machine.
+/// Adds the prefix that makes [`WithMap`](super::WithMap) route a command to your state machine.
 #[must_use]
 pub fn own_command(command: &[u8]) -> Bytes {
     marked(&[OWN_COMMAND], command)
 }
 
-/// Adds the prefix that makes [`WithMap`] route a query to your state machine.
+/// Adds the prefix that makes [`WithMap`](super::WithMap) route a query to your state machine.
 #[must_use]
 pub fn own_query(query: &[u8]) -> Bytes {
     marked(OWN_QUERY, query)

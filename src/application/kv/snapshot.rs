@@ -18,7 +18,7 @@ use crate::base::shared_map::SharedMap;
 /// begins with 255.
 const WITH_HISTORY: [u8; 2] = [0xff, 1];
 
-/// First bytes of a snapshot of feature level [`SYSTEM_KEYS`].
+/// First bytes of a snapshot of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
 const WITH_VERSIONS: [u8; 2] = [0xff, 2];
 
 /// Minimum size of an entry in a snapshot, without its key and value, in bytes: their lengths.

@@ -220,7 +220,7 @@ impl KeyValue {
         }
     }
 
-    /// Switches to the semantics of feature level [`SYSTEM_KEYS`].
+    /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
     pub(super) fn begin_versions(&mut self) {
         if !self.has_versions() {
             let kept = self.tracked.as_ref().map(|tracked| tracked.history.kept());

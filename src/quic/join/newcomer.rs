@@ -1,7 +1,6 @@
 //! The joining node's side of the exchange.
 
 use core::time::Duration;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quinn::Connection;
@@ -100,7 +99,7 @@ impl JoinConfig {
         &self,
         environment: &Environment,
         key: &str,
-        bind: SocketAddr,
+        bind: std::net::SocketAddr,
     ) -> Result<Option<super::inspection::Inspection>, JoinError> {
         use super::inspection::{Inspection, InspectionRequest, Listener};
 

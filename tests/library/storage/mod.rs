@@ -3,7 +3,6 @@
 mod backup;
 mod level_4;
 mod previous;
-mod read_only;
 mod released;
 mod segments;
 

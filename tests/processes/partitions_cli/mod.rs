@@ -11,6 +11,7 @@ mod lines;
 mod memory;
 mod offline;
 mod positions;
+mod read_only;
 mod recovery;
 
 use crate::commands::{succeeded, with_input};

@@ -903,8 +903,8 @@ impl Checkers {
 
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
-    pub fn record_response(&mut self, node: u64, told: ClientResponse) {
-        self.records.record_response(node, told);
+    pub fn told(&mut self, node: u64, told: ClientResponse) {
+        self.records.told(node, told);
     }
 
     /// Checks what a producer or consumer received over the network.
@@ -1084,3 +1084,7 @@ impl Checkers {
         &self.commands
     }
 }
+
+// The name in earlier releases.
+#[doc(hidden)]
+pub use self::records::ClientResponse as Told;

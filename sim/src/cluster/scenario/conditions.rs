@@ -50,7 +50,7 @@ pub enum Traffic {
     Records,
 }
 
-/// Lowered [settings](replicas::Settings) of the replicas.
+/// Lowered [settings](rivven_cluster::partition::replicas::Settings) of the replicas.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RecordLimits {
     /// Size of the cache of recent records, in bytes.

@@ -29,7 +29,8 @@ use rivven_cluster::state_machine::{Context, StateMachine as _};
 use serde::de::DeserializeOwned;
 
 use self::topic::Partition;
-use super::{Component, Counts, Outcome};
+pub use super::Outcome;
+use super::{Component, Counts};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
@@ -59,30 +60,35 @@ impl Component for Groups {
     }
 
     fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut random = Seed::new(seed).stream("group", 0);
-        // Some topics have more partitions than fit into one transaction.
-        let partitions = if random.chance(1, 40) { 300 } else { random.between(1, 6) };
-        let mut world = World {
-            now: 0,
-            narrates,
-            has_failures: random.chance(2, 3),
-            commits_results: random.chance(1, 2),
-            random,
-            queue: Queue::default(),
-            map: KeyValue::default(),
-            index: LogIndex::new(1),
-            sessions: BTreeSet::new(),
-            keys: GroupKeys::new("group", "topic"),
-            topic: TopicId::new(1),
-            partitions: (0..).zip(0..partitions).map(|(number, _)| (number, Partition::default())).collect(),
-            members: BTreeMap::new(),
-            done: BTreeSet::new(),
-            may_repeat: BTreeSet::new(),
-            marks: Counts::default(),
-        };
-        let violation = caught(|| world.run()).err();
-        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+        play(seed, narrates)
     }
+}
+
+/// Runs one seed, and prints what happens if `narrates` is set.
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut random = Seed::new(seed).stream("group", 0);
+    // Some topics have more partitions than fit into one transaction.
+    let partitions = if random.chance(1, 40) { 300 } else { random.between(1, 6) };
+    let mut world = World {
+        now: 0,
+        narrates,
+        has_failures: random.chance(2, 3),
+        commits_results: random.chance(1, 2),
+        random,
+        queue: Queue::default(),
+        map: KeyValue::default(),
+        index: LogIndex::new(1),
+        sessions: BTreeSet::new(),
+        keys: GroupKeys::new("group", "topic"),
+        topic: TopicId::new(1),
+        partitions: (0..).zip(0..partitions).map(|(number, _)| (number, Partition::default())).collect(),
+        members: BTreeMap::new(),
+        done: BTreeSet::new(),
+        may_repeat: BTreeSet::new(),
+        marks: Counts::default(),
+    };
+    let violation = caught(|| world.run()).err();
+    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 struct World {

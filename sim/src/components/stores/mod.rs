@@ -25,7 +25,8 @@ use rivven_cluster::rng::Seed;
 use self::decay::Decay;
 use self::marks::Mark;
 use self::process::Processes;
-use super::{Component, Counts, Outcome};
+pub use super::Outcome;
+use super::{Component, Counts};
 use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
 use crate::kit::runtime::panics::caught;
 
@@ -41,19 +42,24 @@ impl Component for Stores {
     }
 
     fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        if seed.is_multiple_of(ONE_IN) {
-            let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
-            return Outcome { trace: 0, marks: Counts::default(), violation };
-        }
-        if seed % ONE_IN == 1 {
-            let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0), narrates);
-            let violation = caught(|| decay.run()).and_then(|result| result).err();
-            return Outcome { trace: 0, marks: decay.marks, violation };
-        }
-        let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
-        let violation = caught(|| processes.run()).and_then(|result| result).err();
-        Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
+        play(seed, narrates)
     }
+}
+
+/// Runs one seed, and prints what happens if `narrates` is set.
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    if seed.is_multiple_of(ONE_IN) {
+        let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
+        return Outcome { trace: 0, marks: Counts::default(), violation };
+    }
+    if seed % ONE_IN == 1 {
+        let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0), narrates);
+        let violation = caught(|| decay.run()).and_then(|result| result).err();
+        return Outcome { trace: 0, marks: decay.marks, violation };
+    }
+    let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
+    let violation = caught(|| processes.run()).and_then(|result| result).err();
+    Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
 }
 
 #[cfg(test)]

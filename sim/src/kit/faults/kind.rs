@@ -173,7 +173,8 @@ impl FromStr for FaultKind {
 }
 
 /// The world that runs a scenario.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
 pub enum WorldKind {
     /// The sans-IO nodes and their stores, on an event queue.

@@ -4,7 +4,7 @@
 //!   new node ──Announce──► any member ──Ask { leader, address }──► new node
 //!   new node ──Announce──► leader: list it │ add it as a learner │ send it a snapshot, one step at a time
 //!   new node: save the snapshot, record that it has Joined, start Raft
-//!   leader: promote it when it has caught up (changes.rs)
+//!   leader: promote it when it has caught up (changes/mod.rs)
 //! ```
 //!
 //! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is

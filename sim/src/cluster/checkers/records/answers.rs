@@ -27,7 +27,7 @@ impl ClientResponse {
 
 impl Records {
     /// Records an answer of `node`, which is checked when the node has returned all its outputs.
-    pub fn record_response(&mut self, node: u64, told: ClientResponse) {
+    pub fn told(&mut self, node: u64, told: ClientResponse) {
         self.told.push((node, told));
     }
 

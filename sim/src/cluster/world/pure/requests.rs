@@ -124,7 +124,7 @@ impl<A: Application> World<A> {
         }
         let Some(attempt) = process.requests.remove(&id) else { return };
         for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
-            self.checkers.record_response(key, answer);
+            self.checkers.told(key, answer);
         }
         self.answer(attempt, reply);
     }

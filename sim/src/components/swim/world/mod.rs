@@ -611,3 +611,7 @@ impl World {
         self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }
+
+// The name in earlier releases.
+#[doc(hidden)]
+pub type Told = ReportedEvent;

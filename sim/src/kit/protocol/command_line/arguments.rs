@@ -27,33 +27,34 @@ pub(super) fn commands() -> Command {
         seed.clone().required_unless_present("file"),
         file(arg!(--file <FILE> "Scenario file, instead of a seed")).conflicts_with("seed"),
     ];
+    let save = file(arg!(--save <FILE> "Write the resulting scenario to this file, for `replay`"));
+    let run = Command::new("run").args([&seed.required(true), &save, &trace]);
+    let saved = file(arg!(file: <FILE> "Scenario file written by `run --save` or `shrink --save`"));
+    let seeds = arg!(--seeds <SEEDS> "Number of seeds").value_parser(value_parser!(u64).range(1..));
+    let from = number(arg!(--from <FROM> "First seed")).default_value("1");
+    let shard = arg!(--shard <"I/N"> "Run only shard I of N (counted from 1), to divide a sweep among hosts");
+    let shard = shard.default_value("1/1").value_parser(parse_shard);
+    let sweep = Command::new("sweep").args([seeds.default_value("100"), from, shard, jobs_flag()]);
+    let runs = number(arg!(--runs <RUNS> "Maximum number of runs for shrinking")).default_value("1000");
+    let shrink = Command::new("shrink").args(&scenario).args([save, runs]);
+    let report = Command::new("report").args(&scenario).args([
+        file(arg!(--out <FILE> "Write the HTML to this file")).default_value("report.html"),
+        number(arg!(--events <N> "Draw only the last N events")).default_value("100000"),
+    ]);
+    let inevitable = Command::new("inevitable").args(&scenario).visible_alias("point-of-no-return");
+    let explore = Command::new("explore").args([
+        number(arg!(--states <STATES> "Maximum number of states to visit")).default_value("1000000"),
+        number(arg!(--nodes <NODES> "Number of nodes. The default is the protocol's minimum")),
+        arg!(--limit <"WHAT=COUNT">).help(LIMIT).action(ArgAction::Append),
+    ]);
     Command::new("rivven-sim").about(ABOUT).subcommands([
-        Command::new("run").about("Run one seed, and print its faults, its result and its trace hash").args([
-            seed.required(true),
-            file(arg!(--save <FILE> "Write the scenario to this file, so that you can edit and `replay` it")),
-            trace.clone(),
-        ]),
-        Command::new("replay").about("Run a saved scenario file")
-            .args([file(arg!(file: <FILE> "Scenario file written by `run --save` or `shrink --save`")), trace]),
-        Command::new("sweep").about("Run many seeds, and print a replay command for each one that fails").args([
-            arg!(--seeds <SEEDS> "Number of seeds").default_value("100").value_parser(value_parser!(u64).range(1..)),
-            number(arg!(--from <FROM> "First seed")).default_value("1"),
-            arg!(--shard <"I/N"> "Run only shard I of N (counted from 1), to divide a sweep among hosts").default_value("1/1").value_parser(parse_shard),
-            jobs_flag(),
-        ]),
-        Command::new("shrink").about("Reduce a failing seed or scenario to a minimal one that violates the same invariant")
-            .args(&scenario).arg(file(arg!(--save <FILE> "Write the shrunk scenario to this file")))
-            .arg(number(arg!(--runs <RUNS> "Maximum number of runs for shrinking")).default_value("1000")),
-        Command::new("report").about("Draw a run as an HTML timeline").args(&scenario).args([
-            file(arg!(--out <FILE> "Write the HTML to this file")).default_value("report.html"),
-            number(arg!(--events <N> "Draw only the last N events")).default_value("100000"),
-        ]),
-        Question::augment_args(Command::new("inevitable").args(&scenario)).visible_alias("point-of-no-return").about("Find the moment at which a violation became inevitable"),
-        Command::new("explore").about("Try every order of a few requests and faults").args([
-            number(arg!(--states <STATES> "Maximum number of states to visit")).default_value("1000000"),
-            number(arg!(--nodes <NODES> "Number of nodes. The default is the protocol's minimum")),
-            arg!(--limit <"WHAT=COUNT">).help(LIMIT).action(ArgAction::Append),
-        ]),
+        run.about("Run one seed, and print its faults, its result and its trace hash"),
+        Command::new("replay").args([saved, trace]).about("Run a saved scenario file"),
+        sweep.about("Run many seeds, and print a replay command for each one that fails"),
+        shrink.about("Reduce a failing seed or scenario to a minimal one that violates the same invariant"),
+        report.about("Draw a run as an HTML timeline"),
+        Question::augment_args(inevitable).about("Find the moment at which a violation became inevitable"),
+        explore.about("Try every order of a few requests and faults"),
     ])
 }
 

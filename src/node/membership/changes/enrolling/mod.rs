@@ -1,4 +1,4 @@
-//! The leader's side of [enrollment](crate::enrollment): it validates requests, assigns IDs and retires old members.
+//! The leader's side of [enrollment](crate::cluster_state::enrollment): it validates requests, assigns IDs and retires old members.
 //!
 //! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
 //! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use crate::storage::backup::fill;
+use crate::partitions_cli::{active, fed};
+use crate::support::Nodes;
 
 /// Runs `inspect`, `verify` and `backup` on the folder `$1`, and writes the backup to `$2`.
 const LOOK: &str = r#"
-node="--data-dir $1 --cluster test --node 1"
+node="--data-dir $1 --cluster prod --node 1"
 "$PROGRAM" inspect $node && "$PROGRAM" verify $node && "$PROGRAM" backup $node --out "$2"
 "#;
 
@@ -17,6 +18,16 @@ const MOUNT: &str = r#"
 mount --make-rprivate / && mount --bind "$1" "$1" && mount -o remount,ro,bind "$1" || exit 77
 ! touch "$1/file" 2> /dev/null || exit 78
 "#;
+
+fn stopped_node() -> Nodes {
+    let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+    nodes.run_with_peers(1, &[]);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1]);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "2"], 1);
+    fed(&["produce", "orders", "--config", &nodes.config(1)], "tea\ncoffee\n");
+    nodes.kill(1);
+    nodes
+}
 
 fn run(shell: &[&str], script: &str, folder: &Path, out: &Path) -> std::process::Output {
     let mut command = Command::new(shell[0]);
@@ -31,12 +42,11 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn inspecting_a_directory_does_not_modify_it() {
-    let places = tempfile::tempdir().unwrap();
-    let data = places.path().join("data");
-    fill(&data);
+    let nodes = stopped_node();
+    let data = nodes.data(1);
     std::fs::remove_file(data.join("lock")).unwrap();
     let before = files(&data);
-    let looked = run(&["sh"], LOOK, &data, &places.path().join("backup"));
+    let looked = run(&["sh"], LOOK, &data, &nodes.folder.path().join("backup"));
     assert!(looked.status.success(), "{looked:?}");
     assert_eq!(files(&data), before);
 }
@@ -44,12 +54,11 @@ fn inspecting_a_directory_does_not_modify_it() {
 /// Passes without a result on machines that do not allow private mounts.
 #[test]
 fn directory_on_a_read_only_disk_is_inspected_verified_and_backed_up() {
-    let places = tempfile::tempdir().unwrap();
-    let data = places.path().join("data");
-    fill(&data);
+    let nodes = stopped_node();
+    let data = nodes.data(1);
     let script = format!("{MOUNT}{LOOK}");
     let shell = ["unshare", "--mount", "--map-root-user", "sh"];
-    let looked = run(&shell, &script, &data, &places.path().join("backup"));
+    let looked = run(&shell, &script, &data, &nodes.folder.path().join("backup"));
     let is_mounted = looked.status.code() != Some(77) && !looked.stderr.starts_with(b"unshare");
     assert!(looked.status.success() || !is_mounted, "{looked:?}");
 }
