@@ -595,7 +595,10 @@ impl World {
         if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
             // A malicious member can corrupt only its own messages, because of its certificate.
             let at = below(&mut self.network, bytes.len());
-            bytes[at] ^= 1 << self.network.below(8);
+            if let Some(byte) = bytes.get_mut(at) {
+                *byte ^= 1 << self.network.below(8);
+                self.has_forged = true;
+            }
         }
         let via = self.slots[member].address;
         self.push(self.now + latency, MemberEvent::Datagram { member: other, from, via, bytes });
