@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Requests and pieces are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
-//! a repeated request with an empty piece, which is a [probe](crate::flow): if it arrives, the piece before it was lost.
+//! a repeated request with an empty piece, which is a [probe](crate::base::flow): if it arrives, the piece before it was lost.
 //!
 //! # A node without its state
 //!

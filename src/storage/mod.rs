@@ -32,7 +32,7 @@ pub struct Owner {
 
 /// The durable store of one node: its Raft state, snapshot and partition logs.
 ///
-/// All methods block. [`ThreadDisk`](crate::driver::disk::ThreadDisk) calls them one at a time, outside of the node's task.
+/// All methods block. [`ThreadDisk`](crate::driver::ThreadDisk) calls them one at a time, outside of the node's task.
 ///
 /// # Contract
 ///
@@ -171,7 +171,7 @@ pub trait Storage: Send {
 
     /// Returns a saver that stores snapshots on another thread, concurrently with writes.
     ///
-    /// If this returns a saver, [`ThreadDisk`](crate::driver::disk::ThreadDisk) uses it instead of [`Storage::save`]. The default
+    /// If this returns a saver, [`ThreadDisk`](crate::driver::ThreadDisk) uses it instead of [`Storage::save`]. The default
     /// implementation returns `None`, so saving a snapshot delays writes.
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         None

@@ -1,6 +1,6 @@
 //! The client's side of the [exchanges](crate::partition::replicas::exchange) with one node, in one direction.
 //!
-//! A channel queues the questions of all partitions, and sends them as its [window](crate::flow) allows. For producers, the
+//! A channel queues the questions of all partitions, and sends them as its [window](crate::base::flow) allows. For producers, the
 //! window counts the bytes of the exchanges that the node has not replied to. For consumers, it counts the bytes that those
 //! exchanges grant.
 //!

@@ -1,6 +1,6 @@
 //! Transfers snapshots from a leader to a follower, in acknowledged chunks on a separate lane.
 //!
-//! The leader keeps a [window](crate::flow) of chunks in flight. When the follower falls silent, the leader sends an empty
+//! The leader keeps a [window](crate::base::flow) of chunks in flight. When the follower falls silent, the leader sends an empty
 //! chunk as a probe, and an acknowledgement without progress then shows that chunks were lost. The leader resumes at that offset.
 //! A lost chunk or a broken connection therefore costs only the chunks in flight, and so does a new or restarted leader that has
 //! the same snapshot.

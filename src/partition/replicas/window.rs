@@ -1,4 +1,4 @@
-//! [Flow control](crate::flow) from a leader to its followers.
+//! [Flow control](crate::base::flow) from a leader to its followers.
 //!
 //! A node that returns after an outage is behind on all its partitions, and fetches them all at once. That can amount
 //! to gigabytes. The leader therefore limits the bytes in flight to each follower, and its partitions take turns. A
