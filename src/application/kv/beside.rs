@@ -25,7 +25,8 @@ const UNKNOWN: LogIndex = LogIndex::new(u64::MAX);
 /// Keys, locks, elections, watches and the command line work as they do with [`KeyValue`] alone. Because there is only
 /// one log, your commands are ordered with respect to lock operations.
 ///
-/// Commands and queries go to the store unless they are wrapped with [`own_command`] or [`own_query`]. A
+/// Commands and queries go to the store unless they are wrapped with [`own_command`](super::own_command) or
+/// [`own_query`]. A
 /// [typed client](crate::Client::typed) wraps them automatically. The name and the versions are those of your state
 /// machine.
 ///
