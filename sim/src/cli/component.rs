@@ -21,7 +21,7 @@ pub struct Seeds {
     /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Stop at the first seed that fails, and print it as one line of JSON.
+    /// Stop at the first seed that fails, and print it as one line of JSON. A value stands for --seeds.
     #[arg(long, value_name = "SEEDS")]
     hunt: Option<Option<u64>>,
     /// Run only the first seed, and print what happens in it.

@@ -17,6 +17,7 @@ use super::component::Seeds;
 
 /// The arguments of `swim`.
 #[derive(clap::Args)]
+#[group(args = ["members", "crashes", "long", "only"], conflicts_with_all = ["narrate", "jobs"])]
 pub struct Arguments {
     /// Number of members.
     #[arg(long, default_value_t = 1000)]

@@ -64,6 +64,7 @@ fn component_worlds_share_their_flags_and_keep_the_released_ones() {
         assert!(code == Some(0) && text.contains("1 seeds in"), "{world}: {text}");
         assert_eq!(sim(&[world, "--seeds", "0"]).0, Some(2), "{world}");
     }
+    assert_eq!(sim(&["swim", "--members", "10", "--narrate"]).0, Some(2));
     assert!(sim(&["swim", "--chaos", "2"]).1.starts_with("2 seeds in"));
     assert!(sim(&["swim", "--hunt", "2"]).1.starts_with(r#"{"seeds":2,"#));
     assert!(sim(&["groups", "--hunt", "--seeds", "2"]).1.starts_with(r#"{"seeds":2,"#));

@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use std::process::Command;
 use std::time::Duration;
 
-use rivven_sim::protocol::{self, Answer, Explored, FaultKind, Instant, KINDS, Limits, Machine, Protocol};
-use rivven_sim::protocol::{Question, RequestId, Scenario, Setting, Shrunk, Start, Stream, Trace, Verdict};
-use rivven_sim::protocol::{Violation, World, as_test, ensure, explore, inevitable, run, shrink, sweep};
+use rivven_sim::protocol::{
+    self, Answer, Explored, FaultKind, Instant, KINDS, Limits, Machine, Protocol, Question, RequestId,
+    Scenario, Setting, Shrunk, Start, Stream, Trace, Verdict, Violation, World, as_test, ensure, explore,
+    inevitable, run, shrink, sweep,
+};
 
 #[expect(dead_code, reason = "its `main` is not called here")]
 #[path = "../../examples/lease.rs"]
@@ -103,6 +105,7 @@ fn the_command_line_finds_shrinks_and_replays() {
     let (_, replay) = text.split_once("replay: commit run --seed ").expect("a command");
     let seed = replay.lines().next().expect("a seed");
 
+    assert_eq!(program(&["sweep", "--from", &u64::MAX.to_string()]).0, Some(2));
     let (code, text) = program(&["run", "--seed", seed]);
     assert_eq!(code, Some(1), "{text}");
     let scenario = Scenario::draw(&protocol, seed.parse().expect("a number"));

@@ -5,23 +5,22 @@ pub mod inevitable;
 pub mod shrink;
 
 use core::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::{Arg, ArgMatches, arg, value_parser};
+use rivven_cluster::primitives::lock;
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const COVERING_SEEDS: u64 = 800;
 
 /// Calls `work` for each seed of a shard (the i-th of n), on `jobs` threads. Stops when `work` returns `false`.
 pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
-    let next = AtomicU64::new(seeds.start);
+    let seeds = Mutex::new(seeds);
     let is_done = AtomicBool::new(false);
     let run = || {
         while !is_done.load(Ordering::Relaxed) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                return;
-            }
+            let Some(seed) = lock(&seeds).next() else { return };
             if seed % shard.1 == shard.0 % shard.1 && !work(seed) {
                 is_done.store(true, Ordering::Relaxed);
             }

@@ -79,7 +79,7 @@ fn execute<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) 
             play(protocol, &scenario, path(given, "trace"))
         }
         "replay" => play(protocol, &load(protocol, given)?, path(given, "trace")),
-        "sweep" => Ok(run_sweep(protocol, given, program)),
+        "sweep" => run_sweep(protocol, given, program),
         "shrink" => {
             let scenario = load(protocol, given)?;
             let Some(shrunk) = shrink(protocol, &scenario, value(given, "runs")) else {
@@ -139,9 +139,9 @@ fn describe(Window { id, begins, ends, fault }: &Window) -> String {
     format!("{id:>3} {begins:>6} to {ends:>6} ms  {fault}")
 }
 
-fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> bool {
+fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> Result<bool, String> {
     let (from, count): (u64, u64) = (value(given, "from"), value(given, "seeds"));
-    let range = from..from.saturating_add(count);
+    let range = from..from.checked_add(count).ok_or("the last seed must fit into 64 bits; lower --from")?;
     let seeds = Seeds { range, shard: value(given, "shard"), jobs: value(given, "jobs") };
     #[cfg(feature = "cli")]
     let bar = indicatif::ProgressBar::new(count / seeds.shard.1);
@@ -160,7 +160,7 @@ fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str
     });
     println!("{} seeds in {:.1?}", summary.seeds, started.elapsed());
     print(protocol, &summary);
-    summary.violations.is_empty() && summary.missed_marks().is_empty()
+    Ok(summary.violations.is_empty() && summary.missed_marks().is_empty())
 }
 
 fn print<P: Protocol>(protocol: &P, summary: &Summary) {
