@@ -47,14 +47,13 @@ impl Seeds {
             }
             return Ok(report(world, outcome.violation.map(|text| (from, text)).as_slice()));
         }
-        let end = from.checked_add(seeds).filter(|end| *end > from);
-        let end = end.ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?;
+        let range = super::seed_range(from, seeds)?;
         if self.hunt.is_some() {
             return one_by_one(from, seeds, |seed| world.play(seed, false).violation);
         }
         let began = Instant::now();
         let found = Mutex::new((Counts::default(), Vec::new()));
-        each_seed(from..end, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
+        each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
             let outcome = world.play(seed, false);
             let mut found = lock(&found);
             found.0.absorb(&outcome.marks);

@@ -69,6 +69,7 @@ pub struct HuntResult {
 
 /// Runs seeds until one fails. Returns whether none did.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
+    super::seed_range(arguments.from, 1)?;
     let order = Order {
         world: arguments.world,
         from: arguments.from,

@@ -80,3 +80,9 @@ pub fn replay(scenario: &Scenario) -> String {
     let (seed, world) = (scenario.seed, scenario.world);
     format!("cargo run --release --bin rivven-sim -- run --seed {seed} --world {world}")
 }
+
+/// Returns the seeds that start at `from`.
+fn seed_range(from: u64, seeds: u64) -> Result<core::ops::Range<u64>, &'static str> {
+    let end = from.checked_add(seeds).filter(|end| *end > from);
+    Ok(from..end.ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?)
+}

@@ -76,6 +76,7 @@ impl Arguments {
 
 /// Runs the sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
+    super::seed_range(arguments.from, 1)?;
     if let Some(kind) = arguments.only.iter().find(|kind| !kind.is_of(arguments.world)) {
         return Err(format!("the {} world has no fault {kind}; choose another --world", arguments.world));
     }

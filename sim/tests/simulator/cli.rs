@@ -65,6 +65,9 @@ fn component_worlds_share_their_flags_and_keep_the_released_ones() {
         assert_eq!(sim(&[world, "--seeds", "0"]).0, Some(2), "{world}");
     }
     assert_eq!(sim(&["swim", "--members", "10", "--narrate"]).0, Some(2));
+    for command in ["sweep", "hunt", "groups"] {
+        assert_eq!(sim(&[command, "--from", &u64::MAX.to_string()]).0, Some(2), "{command}");
+    }
     assert!(sim(&["swim", "--chaos", "2"]).1.starts_with("2 seeds in"));
     assert!(sim(&["swim", "--hunt", "2"]).1.starts_with(r#"{"seeds":2,"#));
     assert!(sim(&["groups", "--hunt", "--seeds", "2"]).1.starts_with(r#"{"seeds":2,"#));
