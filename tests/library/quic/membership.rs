@@ -83,7 +83,7 @@ async fn operator_adds_promotes_transfers_leadership_and_removes() {
     launch(&mut cluster, 4, [1], false).expect("it starts");
     until(&operator, &[1, 2, 3], &[4]).await;
     // Two voters change at once, which takes a joint membership.
-    let leader = operator.members().await.expect("a majority is up").leader.expect("somebody leads");
+    let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     let goes = if leader == id(3) { 2 } else { 3 };
     let steps = vec![Step::Promote(id(4)), Step::Remove(id(goes))];
     operator.change_members(steps).await.expect("it makes sense");
@@ -100,7 +100,7 @@ async fn operator_adds_promotes_transfers_leadership_and_removes() {
     let dead = Rejection::Change(ChangeError::Removed(id(goes)));
     assert_eq!(again, Err(ClientError::Rejected(dead)));
     // The operator chooses another leader.
-    let leader = operator.members().await.expect("a majority is up").leader.expect("somebody leads");
+    let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     let next = [1, stays, 4].map(id).into_iter().find(|node| *node != leader);
     operator.transfer_leadership(next).await.expect("it is up");
     assert_eq!(operator.members().await.expect("a majority is up").leader, next);
@@ -115,7 +115,7 @@ async fn operator_adds_promotes_transfers_leadership_and_removes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_including_the_leader_are_removed_at_once_and_a_learner_replaces_the_last() {
     let (mut cluster, operator) = found().await;
-    let leader = operator.members().await.expect("a majority is up").leader.expect("somebody leads");
+    let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     // Of equal successors, the leader prefers the last one. That one is removed as well.
     let goes = if leader == id(3) { 2 } else { 3 };
     let stays = 6 - goes - leader.value();
@@ -141,7 +141,7 @@ async fn voters_including_the_leader_are_removed_at_once_and_a_learner_replaces_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forbidden_changes_and_changes_that_would_lose_quorum_are_rejected() {
     let (mut cluster, operator) = found().await;
-    let leader = operator.members().await.expect("a majority is up").leader.expect("somebody leads");
+    let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader.value()).collect();
     cluster.stop(others[0]).await;
     // The stopped node counts as available for a while.
@@ -164,7 +164,7 @@ async fn standby_replaces_a_voter_that_stays_unreachable() {
     let (mut cluster, operator) = found().await;
     launch(&mut cluster, 5, [3], false).expect("it starts");
     until(&operator, &[1, 2, 3], &[5]).await;
-    let leader = operator.members().await.expect("a majority is up").leader.expect("somebody leads");
+    let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     let dies = if leader == id(2) { 1 } else { 2 };
     cluster.stop(dies).await;
     let members = until(&operator, &[3 - dies, 3, 5], &[]).await;

@@ -36,7 +36,7 @@ impl Records {
     pub fn heard(&mut self, told: ClientResponse) {
         if let ClientResponse::Unwritten(value) = told {
             self.unwritten.insert(value);
-        } else if self.judge_told(0, &told).is_err() {
+        } else if self.check_response(0, &told).is_err() {
             self.unproved.push(told);
         }
     }
@@ -46,7 +46,7 @@ impl Records {
         let own: Vec<(u64, ClientResponse)> = self.told.extract_if(.., |(of, _)| *of == node).collect();
         for (_, told) in own {
             match told.partition().filter(|id| metadata.partition(*id).is_some()) {
-                Some(id) if replicas.replica(id).is_some() => self.judge_told(node, &told)?,
+                Some(id) if replicas.replica(id).is_some() => self.check_response(node, &told)?,
                 Some(_) => self.unproved.push(told),
                 None => {}
             }
@@ -60,7 +60,7 @@ impl Records {
         for told in core::mem::take(&mut self.unproved) {
             let Some(id) = told.partition().filter(|id| !self.has_lost.contains(id)) else { continue };
             let Some(record) = metadata.partition(id) else { continue };
-            let Err(violation) = self.judge_told(0, &told) else { continue };
+            let Err(violation) = self.check_response(0, &told) else { continue };
             if who_commits(metadata, members, id, record).is_some() {
                 unproved.get_or_insert(violation.to_string());
             }
@@ -79,7 +79,7 @@ impl Records {
         Ok(())
     }
 
-    pub(super) fn judge_told(&mut self, node: u64, told: &ClientResponse) -> Verdict {
+    pub(super) fn check_response(&mut self, node: u64, told: &ClientResponse) -> Verdict {
         let Some(id) = told.partition().filter(|id| !self.given_up.contains(id)) else { return Ok(()) };
         let committed = self.committed.entry(id).or_default();
         match told {

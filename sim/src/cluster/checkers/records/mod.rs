@@ -692,13 +692,13 @@ mod tests {
         let mut records = Records::default();
         let stamp = Stamp { producer: ProducerId::new(7), sequence: 0 };
         let told = ClientResponse::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
-        assert!(records.judge_told(1, &told).is_err());
+        assert!(records.check_response(1, &told).is_err());
         let place = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
         let committed = records.committed.entry(PARTITION).or_default();
         assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
-        assert_eq!(records.judge_told(1, &told), Ok(()));
+        assert_eq!(records.check_response(1, &told), Ok(()));
         records.changed(1, &[Delta::MayHaveLost(PARTITION)]);
         records.committed.clear();
-        assert_eq!(records.judge_told(1, &told), Ok(()), "nothing is asked of it any more");
+        assert_eq!(records.check_response(1, &told), Ok(()), "nothing is asked of it any more");
     }
 }
