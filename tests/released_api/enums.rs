@@ -24,7 +24,18 @@ macro_rules! non_exhaustive {
     };
 }
 
+/// Names the fields of each `#[non_exhaustive]` variant, which may gain fields.
+macro_rules! non_exhaustive_variants {
+    ($($enum:ty { $($variant:ident { $($field:ident),* }),* $(,)? })*) => {
+        $(const _: fn($enum) -> bool = |value| {
+            type Enum = $enum;
+            matches!(value, $(Enum::$variant { $($field: _,)* .. })|*)
+        };)*
+    };
+}
+
 exhaustive! {
+    access::Access { Read, Write }
     client::ClientOutput { Done { id, result }, Send { attempt, id, request, to } }
     client::Failure { Lost(_), NotSent(_), Refused(_), TooLarge(_) }
     client::GroupInput {
@@ -184,10 +195,14 @@ exhaustive! {
 }
 
 non_exhaustive! {
+    access::ParseError { CertificateId, Principal, Resource }
+    access::PolicyError { FeatureLevel, Full, Member(_), NotAClient, OwnAccess, TooLarge }
+    access::Resource { Custom, Group, Key, Lock, Topic }
+    access::Revocation { Certificate(_), Name(_) }
     client::ClientError {
         Answer(_), AnswerTooLarge { length, limit }, Conflict(_), LeaseLost, NoMap, NotFree, NotUpgraded(_),
-        Refused(_), Rejected(_), SessionExpired, TooManySessions, Unavailable(_), Unknown(_),
-        VersionTooLow { in_force, needed },
+        Refused(_), Rejected(_), SessionExpired, StateUnreadable(_), TooManySessions, Unavailable(_),
+        Unknown(_), VersionTooLow { in_force, needed },
     }
     client::ClientInput {
         Answered { attempt, id, outcome }, Ask { id, request, until }, Cancel { id },
@@ -195,9 +210,12 @@ non_exhaustive! {
     }
     client::ConsumeFailure {
         Damaged { error, offset }, Differs { from, had }, Partition(_), Refused(_), TooLate(_),
+        Undecodable { format, offset, reason },
     }
     client::Discontinuity { Deleted { had, start }, Differs { from, had }, Replaced }
-    client::GroupFailure { Client(_), Lost, Partition { failure, number }, Topic(_), Unfit }
+    client::GroupFailure {
+        Client(_), Lookup { number, reason }, Lost, Partition { failure, number }, Topic(_), Unfit,
+    }
     client::PartitionError {
         Assign(_), Client(_), Leaderless(_), NoPlan, NodeUnknown(_),
         PartitionUnknown { number, partitions, topic }, Plan(_), Refused(_),
@@ -206,8 +224,11 @@ non_exhaustive! {
     client::ProduceFailure { Ended, Partition(_), Refused(_), TooLate(_), Unknown(_) }
     client::Queue { Barrier, Election, Lock, Semaphore, Service }
     client::Rule { Always, First, Participants(_), Permits(_), Shared }
-    config::FolderError { Credentials(_), File(_), Io(_, _), Join(_), Occupied(_, _), Storage(_) }
+    config::DataState { Damaged(_), Empty, InUse, Member, NotJoined, Removed, Unusable(_) }
+    config::FolderError { Credentials(_), File(_), Invalid(_), Io(_, _), Join(_), Occupied(_, _), Storage(_) }
+    config::Joined { Member(_), Unconfirmed(_, _) }
     config::NodeFileError { Credentials(_), DataLost(_), File { path, problem }, Metrics(_, _), Node(_) }
+    config::OfflineError { Backup(_), File(_), Folder(_), Storage(_) }
     directory::AddressConflict {
         Local { address, node, other, other_address }, Shared { address, first, second },
     }
@@ -218,9 +239,10 @@ non_exhaustive! {
         OtherOwner { expected, found, place }, Unfinished { place },
     }
     driver::backup::BackupError {
-        Damaged(_), Exists(_), Format { found }, Io(_), NoBackup, NotEmpty { name, place },
-        OtherOwner { expected, found }, Start(_), Storage(_),
+        Damaged(_), Database(_), Exists(_), Format { found }, Gap(_), InProgress(_), Io(_), NeedsDatabase,
+        NoBackup, NotEmpty { name, place }, OtherOwner { expected, found }, Start(_), Storage(_),
     }
+    driver::backup::OnGap { Continue, Fail }
     driver::recorder::RecorderError { Nothing, System { error, path } }
     flight::FlightError { Damaged, Malformed(_), NoFlight, OtherVersion { format, version } }
     formation::Refusal {
@@ -239,25 +261,36 @@ non_exhaustive! {
     }
     kv::Test { Absent, CreatedAt(_), ModifiedAt(_), Present, UnchangedAfter(_), Value(_), Version(_) }
     node::Event {
-        AddressConflict(_), Alarm { from, refusal }, Diverged(_), FormationRefused(_), Formed { voters },
-        Gossip(_), Halted { reason }, ManySeemGone, Membership(_), Metadata { at, deltas },
-        RecordsUnreadable { reason }, SnapshotPostponed { reason }, SnapshotUnreadable { reason },
-        Standing(_), TakenIn,
+        AddressConflict(_), Alarm { from, refusal }, Diverged(_), FetchingState(_), FormationRefused(_),
+        Formed { voters }, Gossip(_), Halted { reason }, ManySeemGone, Membership(_), MessageDenied { from },
+        Metadata { at, deltas }, Problem(_), ProblemEnded(_), QueryFailed { reason },
+        QueryPanicked { reason }, RecordsRepaired { from, offsets, partition }, RecordsUnreadable { reason },
+        SnapshotPostponed { reason }, SnapshotTooLarge { bytes, limit }, SnapshotUnreadable { reason },
+        Standing(_), StateFetched { bytes }, StateMachineBusy { applied, duration },
+        StateNearLimit { bytes, limit }, StateUnreadable { at, reason }, TakenIn,
     }
     node::Halt {
-        OtherRules(_), Outdated(_), ReadFailed { reason }, Removed, SnapshotFailed { reason },
-        WriteFailed { id, reason },
+        DatabaseFailed { reason }, OtherRules(_), Outdated(_), ReadFailed { reason }, Removed,
+        SnapshotFailed { reason }, StateMachineFailed(_), WriteFailed { id, reason },
     }
+    node::JoinStage { Certificate, Replicas, Retirement, Start }
     node::LimitError { TooShort { found, name }, Zero(_) }
-    node::NotReady { Behind(_), Halted(_), NoCluster, NoLeader }
+    node::NotReady {
+        AwaitsPromotion, AwaitsRebuild, AwaitsUnfencing, Behind(_), DiskFull, DiskHung, Fenced,
+        FetchingState { bytes, gap }, Halted(_), NoCluster, NoLeader, Other(_), OutOfSync(_),
+        PredecessorVotes(_), ShuttingDown, SnapshotTooLarge { bytes, limit }, SnapshotUnreadable,
+        TakingOver(_), Unconfirmed, Unregistered,
+    }
+    node::Problem { DiskHung(_), DiskSlow(_), NotReady(_), Other(_) }
     node::Rejection {
-        Busy, Change(_), DiskFull, Empty, Forbidden, Forgotten, Halted, HandingOver, NoMajority, NoPartitions,
-        NoSuccessor, NotCaughtUp(_), NotFormed, NotLeader { address, leader }, NotRecorded(_), StillLeads,
-        TooLarge { length, limit }, Unconfirmed, Unregistered(_), YoungerCluster { member },
+        Busy, Change(_), Denied(_), DiskFull, Empty, Forbidden, Forgotten, Halted, HandingOver, NoMajority,
+        NoPartitions, NoSuccessor, NotCaughtUp(_), NotFormed, NotLeader { address, leader }, NotRecorded(_),
+        QueryPanicked(_), StillLeads, TooLarge { length, limit }, Unconfirmed, Unregistered(_),
+        YoungerCluster { member },
     }
     node::StartError {
-        Flow(_), Gossip(_), Limit(_), NoMember, OtherRules(_), Outdated(_), Partitioning(_), Recovery(_),
-        Removed, Snapshot(_), SnapshotMissing, Timing(_),
+        Database(_), Flow(_), Gossip(_), InitialState(_), Limit(_), NoMember, OtherRules(_), Outdated(_),
+        Partitioning(_), Recovery(_), Removed, Snapshot(_), SnapshotMissing, StateMachineFailed(_), Timing(_),
     }
     partition::PlacementVersion { V1 }
     partition::RingError { Empty, Full, Known(_), TooManyPoints { id, points }, Unknown(_), Weightless(_) }
@@ -294,7 +327,7 @@ non_exhaustive! {
         Replicas { missing, partition },
     }
     partition::planning::AssignError { Plan(_), TooFewNodes { nodes, replicas }, TooMany(_) }
-    partition::records::RecordsError { Checksum, Count }
+    partition::records::RecordsError { Checksum, Count, Opaque(_) }
     partition::replica::io::FetchRefusal {
         EpochFenced { current }, EpochUnknown { current }, NotLeader, ReplicaUnknown, SessionEnded,
     }
@@ -304,14 +337,17 @@ non_exhaustive! {
         NotLeader { epoch, leader }, TimedOut,
     }
     partition::replicas::io::PartitionRequestError {
-        Busy, Deposed, EpochFenced { current }, EpochUnknown { current }, Malformed(_), NotAvailable,
-        NotEnoughReplicas { in_sync, min_in_sync }, NotEnoughReplicasAfterAppend,
+        Busy, Denied(_), Deposed, EpochFenced { current }, EpochUnknown { current }, Malformed(_),
+        NotAvailable, NotEnoughReplicas { in_sync, min_in_sync }, NotEnoughReplicasAfterAppend,
         NotLeader { address, epoch, leader }, OutOfRange { end, start }, OutOfSequence { expected },
         PartitionUnknown(_), StampWithoutAll, TimedOut, TooLarge { length, limit },
     }
+    partition::upkeep::Upkeep { Repair { batches, partition }, Scrub }
+    partition::upkeep::UpkeepResult { Declined, Repaired(_), Scrubbed(_) }
+    quic::AccessError { Client(_), Refused(_) }
     quic::CloseReason {
-        Misplaced(_), Nameless(_), NoRoom(_), NotANode(_), OtherCluster { ours, theirs }, OwnIdentity,
-        Shutdown, Stalled(_), TooLong(_), TooManyClients(_), Unread(_), Wire(_),
+        Misplaced(_), Nameless(_), NoLongerTrusted(_), NoRoom(_), NotANode(_), OtherCluster { ours, theirs },
+        OwnIdentity, Shutdown, Stalled(_), TooLong(_), TooManyClients(_), Unread(_), Untrusted(_), Wire(_),
     }
     quic::CredentialsError {
         Identity { error, path }, Issue(_), Tls(_), Unreadable { path, reason }, Unwritable { path, reason },
@@ -319,24 +355,31 @@ non_exhaustive! {
     quic::EndpointError { Credentials(_), NoAddress, Socket(_) }
     quic::GroupNews { Gained(_), Lost(_), WentOn(_, _) }
     quic::IdentityError { Missing, Nameless(_), Unreadable(_) }
-    quic::JoinError { Key, Refused(_), Socket(_), TooLate(_), Untrusted(_, _) }
+    quic::JoinError { Key, Listen(_, _), Refused(_), Socket(_), TooLate(_), Untrusted(_, _) }
     quic::JoinRefusal {
-        Expired(_), FeatureLevel, Forged, Full, Revoked(_), StillAnswers(_), Unknown(_), UsedUp(_),
+        Expired(_), FeatureLevel, Forged, Full, KeyUsed(_), NoSuchNode(_), NotCorrectable(_), Revoked(_),
+        StillAnswers(_), Unknown(_), UsedUp(_),
     }
     quic::LaunchError {
         NoGossipSocket, OtherIdentity { expected, found }, Start(_), Storage(_), System { error, what },
         Transport(_),
     }
+    quic::OnlineBackupError { Backup(_), Client(_), Interrupted { address, reason } }
     quic::RaftNodeError {
         Cancelled, Credentials(_), Driver(_), Endpoint(_), Launch(_), Name(_), NodeIdZero, PeerTwice(_),
         Port { base_port, node }, Stopped, Timing(_),
     }
-    quic::RenewalError { Credentials(_), Endpoint(_), OtherIdentity { expected, found } }
+    quic::RenewalError {
+        Credentials(_), Endpoint(_), OtherIdentity { expected, found }, OtherName { expected, found },
+    }
+    quic::StopObstacle {
+        MembershipChanges, NoLeader, Partitions { count, partition, topic }, Quorum { needed, ready },
+    }
     quic::SwimNodeError {
         Bind { address, reason }, Config(_), Credentials(_), Endpoint(_), Family { advertised, listening },
         Name(_), NotOurs(_), Stopped, Wildcard(_),
     }
-    quic::TokenError { Client(_), Credentials(_), Refused(_) }
+    quic::TokenError { Client(_), Credentials(_), OtherAuthority(_), Refused(_) }
     quic::TransportError { Endpoint(_), NotANode(_) }
     raft::ChangeError {
         Member(_), NoVoters, NotALearner(_), NotAMember(_), NotAVoter(_), NotJoint, Removed(_), Steps,
@@ -355,17 +398,21 @@ non_exhaustive! {
     raft::TimingError {
         EmptyRange(_), HeartbeatTooShort(_), TooFewHeartbeats { election, heartbeat }, TooLong(_),
     }
+    state_machine::DatabaseError { Failed(_), Format(_), Gap(_), NotEmpty }
     state_machine::OtherRules {
         Earlier { name, oldest, version }, Name { cluster, own }, Version { latest, name, oldest, version },
     }
+    state_machine::SnapshotFormat { Bincode, Cbor }
+    state_machine::StateGap { Ahead, Behind, Empty, Foreign, Incomplete }
     swim::ConfigError {
         Datagram(_), Metadata(_), ProbeTimeout { period, timeout }, TooMany { count, name }, TooShort(_),
         Zero(_),
     }
+    swim::DialFailure { AddressFamily, Expired, OtherAuthority, OtherCluster, OtherProtocol }
     swim::Event {
-        AddressChanged(_), BacklogHigh(_), Cleared(_), Converged(_), Dead(_), Fenced, HealthChanged(_),
-        IdConflict(_), Isolated, Joined(_), Left(_), LinkDegraded(_), Reconnected, Rejoined(_), Suspected(_),
-        Updated(_), VersionMismatch(_), ZoneUnreachable(_),
+        AddressChanged(_), BacklogHigh(_), Cleared(_), Converged(_), Dead(_), DialFailed(_, _), Fenced,
+        HealthChanged(_), IdConflict(_), Isolated, Joined(_), Left(_), LinkDegraded(_), Reconnected,
+        Rejoined(_), Suspected(_), Updated(_), VersionMismatch(_), ZoneUnreachable(_),
     }
     swim::Malformed { Kind, Magic, TooLong, Truncated, Update, Version }
     wire::WireError {
@@ -373,4 +420,12 @@ non_exhaustive! {
         Version { found },
     }
     wire::codec::CodecError { Malformed(_), Trailing(_) }
+}
+
+non_exhaustive_variants! {
+    config::Joined { Admitted { is_inspected, kept, node, replaces, silent_voters } }
+    node::Problem {
+        FollowerBehind { entries, node }, GossipBlocked { address, node }, Unanswered { address, node },
+        Unreachable { address, is_heard, node, reason },
+    }
 }

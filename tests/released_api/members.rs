@@ -19,6 +19,9 @@ use crate::any;
 use crate::traits::{Program, State};
 
 type ApplyToMetadata = fn(&Command) -> (Result<Outcome, Refusal>, Vec<Delta>);
+type Authorize = fn(&access::Permissions<'_>, &[u8]) -> Result<(), access::Denial>;
+type DecodeBatch = fn(&partition::records::OpaqueBatch) -> io::Result<Vec<partition::records::Record>>;
+type LoadPosition = fn(u32, id::LogIndex) -> Ready<io::Result<Option<client::RecordPosition>>>;
 
 /// Names the associated items of each type. A generic method is called with arguments of the listed types, because its
 /// name alone is ambiguous; `_` stands for an argument whose type is fixed.
@@ -50,59 +53,88 @@ macro_rules! implementations {
 }
 
 members! {
+    access::Authorizer { command, new(Authorize, Authorize), query }
+    access::CertificateId { read }
+    access::Denial { new(String) }
+    access::Grant { all, new(_, _, String) }
+    access::Permissions<'static> { new, prefixes, require(_, _, _, Bytes) }
+    access::Policy { check_revocations, clients, grants_of, revocations }
+    access::Principal { name, role }
+    access::Sender { new }
     client::Call { answered, begin, may_have_happened, new, pause }
     client::Client {
-        add_member, attach, change_members, close, compare_and_set(_, Bytes, _, Bytes), count, create_token,
-        delete(_, Bytes), entries, explain, follow, get(_, Bytes), hand_over, instances, leader, lease, lock,
-        lock_places, machine, members, metadata, open, open_session, order, propose, put(_, Bytes, Bytes),
-        query, raise_feature_level, raise_feature_level_to, range, record, renewal, request, revoke_token,
-        scan, sign_waiting, snapshot, status, tokens, transact, typed::<State>, version(_, Bytes), watch,
-        watch_election, watch_instances, watch_query, with_prefix,
+        add_member, attach, back_up(_, &mut Vec<u8>, _), back_up_to_file, cancel_join, certificate_reloader,
+        change_members, close, cluster_health, compare_and_set(_, Bytes, _, Bytes), count, create_token,
+        delete(_, Bytes), entries, explain, follow, from_file(PathBuf), get(_, Bytes), hand_over, health,
+        instances, leader, lease, lock, lock_places, machine, members, members_of_any_node, metadata, open,
+        open_session, order, pending_joins, policy, propose, propose_metadata, put(_, Bytes, Bytes), query,
+        query_local, raise_feature_level, raise_feature_level_to, range, record, reinstate, renewal, request,
+        restrict, revoke, revoke_token, scan, sign_pending_joins, sign_waiting, snapshot,
+        state_machine_status, status, tokens, transact, transfer_leadership, typed::<State>, unrestrict,
+        version(_, Bytes), wait_applied, watch, watch_election, watch_instances, watch_metadata, watch_query,
+        with_prefix, write_flight,
     }
     client::ClientMachine { new, session }
     client::ClientSession { client, end, id, propose, renew, transact, typed::<State> }
     client::Consumed { decode }
     client::Consumer {
-        go_on, is_checked, new(_, String, _, _), next, next_within, offsets, partition, position,
-        resume(_, String, _), seek,
+        delete_before, find_offset(_, fn(&partition::replica::io::Batch) -> bool), go_on, is_checked,
+        new(_, String, _, _), next, next_batches, next_within, offset_at, offsets, partition, position,
+        resume(_, String, _), seek, skip_to_valid,
     }
-    client::Group { has_work, is_at_end, is_committing, join, partitions, take }
+    client::Group {
+        commit_before, finish_before, has_uncommitted, has_work, is_at_end, is_committing, join, partitions,
+        put_back, reads, take, take_at_most,
+    }
     client::GroupConsumer {
-        close, commit, commit_with, finish, join(_, _, String, _), news, next, next_before_end, partitions,
+        close, commit, commit_before, commit_with, finish, finish_before, join(_, _, String, _),
+        join_with(_, _, String, _), lag, news, next, next_before_end, owns, partitions, subscribe,
     }
     client::GroupFailure { is_temporary }
     client::GroupKeys {
         all_positions, decode_member, decode_position, fence, members, new, parse, position, positions, store,
     }
+    client::GroupOptions { with_positions(_, LoadPosition) }
     client::GroupPositions { committed, delete, find, list, members, new(_, _, String), store }
     client::Held { lease, leave, lost, release, set_value(_, Bytes), token }
     client::Holding { answered, new, query }
     client::Lease {
-        acquire, describe(_, Bytes), elect(_, _, Bytes), end, lock, lock_shared, lost, meet,
-        register(_, _, Bytes), remaining, session, with_patience,
+        acquire, barrier, describe(_, Bytes), elect(_, _, Bytes), end, lock, lock_shared, lost, meet,
+        register(_, _, Bytes), remaining, session, set_description(_, Bytes), with_patience, with_timeout,
     }
     client::LeaseTime { due, new, patience, until }
     client::Namespace { changes, key, name, new(String), page, range, scan, transacted, transaction, within }
-    client::Nodes { new, prefer, set_own }
+    client::Nodes { new, prefer, set_members, set_own }
     client::Numbers { RENEWAL, answered, begin, end, new, ticket, time }
-    client::PartitionCall { answered, begin, new, not_sent }
+    client::PartitionCall { answered, begin, deadline, extend, new, not_sent }
     client::PartitionManager {
         add_partitions, cancel_plan, configure_topic, create_topic, delete_topic, explain, has_nodes,
-        look(_, fn(&partition::metadata::Metadata)), news, number, open, partitions, plan, progress, ring,
-        route, set_draining, start_plan,
+        look(_, fn(&partition::metadata::Metadata)), news, number, open, partition_for, partitions, plan,
+        progress, register_format(_, _, DecodeBatch), ring, route, set_draining, start_plan, subscribe,
+        wait_for_nodes, with_metadata(_, fn(&partition::metadata::Metadata)),
     }
     client::Place { answered, change, changed, entered, entry, key, leave, new, query, removal, removed }
-    client::Producer { new(_, String, _), send, send_to }
+    client::Producer { new(_, String, _), send, send_batch, send_to }
     client::Queue { prefix }
     client::Reader { answered, is_checked, new, position, request, resume }
-    client::RecordPosition { before, new, offset, partition }
+    client::RecordPosition { before, cluster, new, offset, partition }
     client::Stamps { ended, new, next }
-    client::TypedClient<'static, State> { apply, query, watch }
+    client::TypedClient<'static, State> { apply, apply_indexed, query, query_local, watch }
     client::Watch { after, next }
     client::WatchPosition { after, answered, new, query }
-    config::NodeFile { has_lost_its_data, read, start(_, Program, Program) }
-    config::NodeFileError { needs_correction }
-    config::NodeFolder { file, found, join, open(PathBuf), state }
+    config::ClientFile { is_at, new, read, write }
+    config::Joined { node }
+    config::NodeFile {
+        addresses, back_up(_, Program, _), check_backup(_, &driver::backup::Backup<io::Empty>), data_state,
+        effective, has_lost_its_data, read, remember_members, restore(_, Program, _),
+        restore_backup(_, driver::backup::Backup<io::Empty>), start(_, Program, Program),
+        verify_database(_, Program),
+    }
+    config::NodeFileError { exit_code, needs_correction }
+    config::NodeFolder {
+        as_learner, check_token, confirmed_state, ensure_member, file, found, join, open(PathBuf),
+        restore(_, driver::backup::Backup<io::Empty>, _), state, with_rack(_, String),
+    }
     config::Settings { credentials, effective, parse, runnable }
     config::TlsPaths { files }
     description::Description { decode, encode }
@@ -111,12 +143,12 @@ members! {
         new, run, run_until(_, Ready<()>), with_inputs,
     }
     driver::DriverError { needs_correction }
-    driver::Handle { input, request, separate_inputs, shutdown, submit }
+    driver::Handle { input, request, separate_inputs, shutdown, submit, submit_as }
     driver::Leadership { fencing_token }
     driver::RedbStorage { open, open_backend(redb::backends::InMemoryBackend, _, _) }
     driver::Salvage<Program> { logs, lost_writes, read }
     driver::SegmentStorage<Program> {
-        corrected_bits, open, open_sized, resume(_, _, _, fn(_)), resume_sized(_, _, _, _, fn(_)),
+        corrected_bits, open, open_sized, resume(_, _, _, fn(_)), resume_sized(_, _, _, _, fn(_)), survey,
         with_index_bytes,
     }
     driver::StartReport { begin, note, read }
@@ -125,8 +157,11 @@ members! {
     driver::ThreadDisk { start(Program) }
     driver::TokioClock { start }
     driver::backup::Backup<io::Empty> {
-        at, open, restore(_, &mut Program), restore_to(_, &Program, fn(Program) -> _), survivor,
+        address, at, check_database, open, owner, preview, read, restore(_, &mut Program),
+        restore_to(_, &Program, fn(Program) -> _), survivor, verify, with_database,
     }
+    driver::backup::BackupFile<Program> { finish }
+    driver::backup::BackupFile<driver::SystemFolder> { create }
     driver::recorder::Recorder { new }
     driver::recorder::Settings { in_folder }
     driver::recorder::Trigger { write }
@@ -149,6 +184,7 @@ members! {
     formation::VoterSet { contains, new, voters }
     history::History<u8> { after, begin, kept, keys_after, record, trim }
     id::BootId { new, next, value }
+    id::ClusterId { new, next, value }
     id::ClusterName { as_str }
     id::LeaderEpoch { new, next, value }
     id::LogIndex { new, next, value }
@@ -174,27 +210,30 @@ members! {
     kv::Transaction { encode, new, otherwise, then, when(_, Bytes, _) }
     kv::WithMap<Program> { machine, machine_since, map, map_since, new }
     ledger::ClusterState {
-        apply(_, _, _, fn(&[u8]) -> Bytes), apply_change, apply_to(_, _, _, &mut Program), directory,
-        metadata, metadata_snapshot, restore, rules, sessions, snapshot, time,
+        apply(_, _, _, fn(&[u8]) -> Bytes), apply_change, apply_to(_, _, _, &mut Program), directory, id,
+        metadata, metadata_snapshot, policy, restore, rules, sessions, snapshot, time,
     }
-    node::BackgroundJob { failed, run }
+    node::BackgroundJob { failed, run, run_while(_, fn() -> bool), uses_state_machine }
     node::Config { new, validate }
-    node::Durable { apply, check, metadata, survive, survive_at }
+    node::Durable { address_of, apply, check, metadata, refers_to_database, survive, survive_at }
     node::ForcedRecovery { holdings }
     node::Halt { needs_correction }
+    node::Health { alarms }
     node::Image { node, restore(_, Program), taken_at }
+    node::Input { announced_sender, sender, upkeep_done }
     node::Job { run }
     node::Limits { NAME_CACHE_TIME }
     node::Message { lane }
     node::Node<Program> {
         accepts_only_deletions, assert_invariants, commands_waiting, first_entry, gossip, halted,
-        has_committed_in_its_term, has_left, image, indexes, is_in_state_machine, log_bytes, machine_status,
-        membership, metadata, overhear, poll_job, read_lease, replicas, room_is_back, rules_in_force,
-        sessions, snapshot_bytes_received, standing, start, state_machine, status, take_background_job,
-        take_job, take_said,
+        has_committed_in_its_term, has_left, health, image, indexes, is_in_state_machine, log_bytes,
+        machine_status, membership, metadata, offload, overhear, policy, poll_job, poll_upkeep, read_lease,
+        replicas, room_is_back, rules_in_force, sessions, snapshot_bytes_received, standing, start,
+        state_machine, status, take_background_job, take_job, take_said,
     }
+    node::Problem { KINDS, kind, peer }
     node::Reply { bulk }
-    node::Request { snapshot }
+    node::Request { scrub_rate, snapshot }
     node::StartError { needs_correction }
     node::Status { check_ready }
     partition::HashRing {
@@ -221,6 +260,7 @@ members! {
     partition::metadata::command::Registration { new }
     partition::planner::PlanNode { new }
     partition::planner::steps::Schedule { is_finished }
+    partition::records::OpaqueBatch { decode, encode, new(_, _, Bytes) }
     partition::replica::Extent { stored }
     partition::replica::Replica {
         assert_invariants, deadline, epochs, fetch, fetched, followers, handle_timeout, high_watermark,
@@ -240,28 +280,36 @@ members! {
     }
     partition::replicas::io::PartitionRequestError { is_ambiguous }
     partition::retention::Chunks { are_known, begin, clear, latest, push, trim, truncate, were_written_by }
-    quic::Authority { exists, for_simulation, generate, issue, issue_files, name, protect, read, write }
+    quic::Authority {
+        exists, for_simulation, generate, issue, issue_files, issue_named, name, protect, read, write,
+    }
     quic::CertificateReloader { follow, renew }
-    quic::CredentialFiles { read }
-    quic::Credentials { expires, identity, read, trusting, verify }
+    quic::ClusterHealth { is_healthy }
+    quic::CredentialFiles { read, single }
+    quic::Credentials { expires, identity, read, sender, trusted_by, trusting, verify }
     quic::Environment { for_client, on, system, with_entropy, with_resolver(_, Program) }
     quic::Identity { of }
     quic::JoinConfig { enroll, new }
     quic::JoinToken { id }
     quic::LaunchError { needs_correction }
+    quic::MemoryBudget { MIN, bytes, new }
     quic::NewTopic { new(String, _) }
     quic::NodeBuilder {
         check, new, start(_, Program, Program), start_on(_, quic::Parts<Program, Program>, Program, Program),
+        with_memory,
     }
-    quic::QuicTransport { renewal, start(_, _, Vec<_>, _, _, _), with_gossip }
+    quic::QuicTransport { certificate_reloader, renewal, start(_, _, Vec<_>, _, _, _), with_gossip }
     quic::RaftNode {
-        client, from_file(PathBuf, Program), handle, new, recorder, renewal, shutdown, status, stopped,
-        wait_ready, watched, with_state_machine(_, Program),
+        certificate_reloader, client, from_file(PathBuf, Program), handle, health, new, recorder, renewal,
+        shutdown, status, stopped, wait_ready, watched, with_memory(_, Program, _),
+        with_state_machine(_, Program),
     }
+    quic::RaftNodeError { exit_code, needs_correction }
     quic::SwimNode {
-        address, datagrams_dropped, describe, events, id, leave, lifecycle, members, metadata, new, renewal,
-        sessions_resumed, stats,
+        address, certificate_reloader, datagrams_dropped, describe, events, id, leave, lifecycle, members,
+        metadata, new, renewal, sessions_resumed, set_metadata, stats,
     }
+    quic::Welcome { chain }
     raft::Change { demoted, leavers, one, promoted }
     raft::Entry { command, length, of_command(_, Bytes) }
     raft::Flow { validate }
@@ -290,12 +338,15 @@ members! {
         count(_, &u8, _), from(_, Bound<&u8>), get(_, &u8), get_mut(_, &u8), insert, is_empty, iter,
         iter_from, len, remove(_, &u8),
     }
+    state_machine::ApplyError { new(String) }
     state_machine::Context { new }
     state_machine::Decoded { swap(_, &mut u8), value::<u8> }
     state_machine::Decoder { decode, new(fn(u16, &[u8]) -> Result<u8, state_machine::RestoreError>) }
     state_machine::Frozen { appending(fn(&mut Vec<u8>)), new(fn() -> Bytes), write }
     state_machine::Rules { check, formerly(_, String), name, new(String, _), versions }
     state_machine::RulesInForce { new(String, _) }
+    state_machine::SnapshotFormat { decode::<u8>, encode(_, &u8) }
+    state_machine::Stored { journal_bytes, open(Program), transfer_rate }
     swim::Caution { ALL, NONE }
     swim::Config { new, validate }
     swim::Epoch { at_start, generation, incarnation, is_plausible, new, next, value }
@@ -313,17 +364,27 @@ members! {
 }
 
 provided! {
-    Program as driver::Disk { close, regains_room, run, verify_at_next_start }
-    Program as driver::Folder { run, sync_name, wait_for_jobs }
+    Program as driver::Disk { close, regains_room, run, submit_while_idle, upkeep, verify_at_next_start }
+    Program as driver::Folder { run, sync_name, wait_for_jobs, write_synced }
     Program as driver::Observer<Program> { input, output, panicked, settled, timeout }
-    Program as driver::Storage { detach_saver, finish, regains_room, tidy, verify_at_next_start }
-    Program as driver::Transport { close, failed }
-    Program as payload::Disguise { text }
-    Program as state_machine::StateMachine {
-        apply_in, changed_keys, decoder, exchange, freeze, grows, query_again, raised, recorded_hashes,
-        recovered, restore_as, rules, session_ended, waits_for,
+    Program as driver::Storage {
+        detach_saver, finish, read_all, regains_room, tidy, upkeep, verify_at_next_start,
     }
-    State as typed::Replicated { apply_untyped, load, needs, raised, rules, save, session_ended, waits }
+    Program as driver::Transport { close, failed, set_policy }
+    Program as payload::Disguise { text }
+    Program as state_machine::Database {
+        authorizer, deadline_reached, grows, next_deadline, raised, recovered, rules, session_ended, waits,
+    }
+    Program as state_machine::StateMachine {
+        apply_in, authorizer, changed_keys, deadline_reached, decoder, exchange, freeze, freeze_query, grows,
+        is_larger_than, next_deadline, query_again, query_in, raised, recorded_hashes, recovered, restore_as,
+        rules, runs_inline, session_ended, stored, try_apply, verifier, waits_for,
+    }
+    State as typed::Replicated {
+        apply_untyped, authorize_command, authorize_query, deadline_reached, is_long_query,
+        keys_changed_after, load, max_depth, needs, next_deadline, query_in, raised, rules, runs_inline, save,
+        session_ended, snapshot_format, try_apply, waits, watched_prefix,
+    }
 }
 
 implementations! {
@@ -331,39 +392,52 @@ implementations! {
     AsRef<[u8]> { payload::Cover }
     Clone { quic::Credentials }
     Debug {
-        client::Lease, node::Node<Program>, quic::Credentials, quic::JoinToken, quic::RaftNode,
-        quic::SwimNode, raft::Raft, swim::Swim,
+        access::Authorizer, access::CertificateId, access::Principal, client::GroupOptions, client::Lease,
+        node::Node<Program>, quic::Credentials, quic::JoinToken, quic::RaftNode, quic::SwimNode, raft::Raft,
+        swim::Swim,
     }
     Default {
-        client::GroupSettings, client::PartitionSettings, client::ProducerSettings, node::Limits,
-        node::Partitioning, partition::controller::Settings, partition::log::Logs<Bytes>,
-        partition::metadata::Metadata, partition::planner::steps::Limits, partition::replica::Settings,
-        partition::replicas::Settings, quic::ConnectionLimits, quic::RaftConfig, quic::SwimConfig, raft::Flow,
-        raft::Timing, shared_map::SharedMap<u8, u8>, state_machine::Context, state_machine::Rules,
-        typed::Typed<State>,
+        access::Authorizer, client::GroupOptions, client::GroupSettings, client::PartitionSettings,
+        client::ProducerSettings, node::Limits, node::Partitioning, partition::controller::Settings,
+        partition::log::Logs<Bytes>, partition::metadata::Metadata, partition::planner::steps::Limits,
+        partition::replica::Settings, partition::replicas::Settings, quic::ConnectionLimits, quic::RaftConfig,
+        quic::SwimConfig, raft::Flow, raft::Timing, shared_map::SharedMap<u8, u8>, state_machine::Context,
+        state_machine::QueryContext, state_machine::Rules, typed::Typed<State>,
     }
-    Deserialize<'static> { shared_map::SharedMap<u8, u8> }
+    Deserialize<'static> { access::CertificateId, shared_map::SharedMap<u8, u8> }
     Display {
-        client::Discontinuity, config::ConfigError, flight::Difference, flight::Reason, formation::VoterSet,
-        id::BootId, id::ClusterName, id::LeaderEpoch, id::LogIndex, id::NodeEpoch, id::NodeId, id::Offset,
-        id::PartitionEpoch, id::PartitionId, id::PeerName, id::ProducerId, id::ReadId, id::RequestId,
-        id::Term, id::Token, id::TopicId, id::WriteId, partition::retention::Retention, quic::Identity,
+        access::Access, access::CertificateId, access::Grant, access::Principal, access::Resource,
+        access::Revocation, client::Discontinuity, config::ConfigError, driver::backup::Gap,
+        flight::Difference, flight::Reason, formation::VoterSet, id::BootId, id::ClusterId, id::ClusterName,
+        id::LeaderEpoch, id::LogIndex, id::NodeEpoch, id::NodeId, id::Offset, id::PartitionEpoch,
+        id::PartitionId, id::PeerName, id::ProducerId, id::ReadId, id::RequestId, id::Term, id::Token,
+        id::TopicId, id::WriteId, node::PendingJoin, partition::retention::Retention, quic::Identity,
         quic::JoinToken, raft::Role, swim::Epoch, swim::Lifecycle, swim::State, time::Instant,
     }
-    Eq { partition::log::Logs<Bytes>, shared_map::SharedMap<u8, u8> }
+    Eq { partition::HashRing, partition::log::Logs<Bytes>, shared_map::SharedMap<u8, u8> }
+    From<[u8; 16]> { access::CertificateId }
+    From<access::Denial> { node::Rejection }
     From<client::Failure> { client::ClientError }
+    From<client::GroupSettings> { client::GroupOptions }
     From<client::PartitionError> { client::GroupFailure }
     From<client::Unanswered> { client::ConsumeFailure }
     From<formation::VoterSet> { Vec<id::NodeId> }
     From<id::ClusterName> { String }
     From<id::PeerName> { String }
+    From<io::Error> { quic::OnlineBackupError, state_machine::ApplyError }
+    From<node::Caller> { access::Principal, access::Sender }
     From<partition::replica::io::ProduceError> { partition::replicas::io::PartitionRequestError }
     FromIterator<(u8, u8)> { shared_map::SharedMap<u8, u8> }
-    FromStr { id::ClusterName, id::PeerName, quic::JoinToken }
+    FromStr {
+        access::CertificateId, access::Principal, access::Resource, id::ClusterName, id::PeerName,
+        quic::JoinToken,
+    }
     Hash { partition::replica::Replica }
     Iterator { flight::Chunks<flight::Steps>, flight::Steps }
-    PartialEq { partition::log::Logs<Bytes>, quic::Credentials, shared_map::SharedMap<u8, u8> }
-    Serialize { partition::metadata::Metadata, shared_map::SharedMap<u8, u8> }
+    PartialEq {
+        partition::HashRing, partition::log::Logs<Bytes>, quic::Credentials, shared_map::SharedMap<u8, u8>,
+    }
+    Serialize { access::CertificateId, partition::metadata::Metadata, shared_map::SharedMap<u8, u8> }
     Sub<Duration> { time::Instant }
     TryFrom<String> { id::ClusterName, id::PeerName }
     TryFrom<Vec<id::NodeId>> { formation::VoterSet }
@@ -376,10 +450,13 @@ implementations! {
     }
     driver::Storage { driver::RedbStorage, driver::Salvage<Program>, driver::SegmentStorage<Program> }
     driver::Transport { quic::QuicTransport }
+    io::Write { driver::backup::BackupFile<Program> }
     machine::Machine {
         client::ClientMachine, client::Group, formation::Formation, node::Node<Program>, raft::Raft,
         swim::Swim,
     }
     quic::Resolver { quic::SystemResolver }
-    state_machine::StateMachine { flight::StandIn, kv::KeyValue, kv::WithMap<Program>, typed::Typed<State> }
+    state_machine::StateMachine {
+        flight::StandIn, kv::KeyValue, kv::WithMap<Program>, state_machine::Stored, typed::Typed<State>,
+    }
 }

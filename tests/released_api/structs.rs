@@ -234,19 +234,40 @@ exhaustive! {
 }
 
 non_exhaustive! {
+    access::Grant { access, prefix, resource }
+    access::Permissions<'static> { caller, grants, session, version }
+    access::Sender { certificate, principal }
+    client::GroupOptions { poll_interval_max, records_max, settings }
     client::LockPlace { description, holds, is_shared, token }
-    config::NodeFile { authority, founds, path, runnable, settings }
+    config::ClientFile { addresses, credentials }
+    config::NodeFile { authority, founds, path, runnable, scrub_rate, settings }
+    config::RestoreOptions { address, authority, node }
     driver::Leadership { leader, term }
+    driver::Survey { corrected_bits, sizes }
+    driver::backup::Gap { end, first, partition, reason, topic }
+    driver::backup::Report { contents, deleted_topics, gaps }
     driver::meter::Metric { is_counter, meaning, name, section }
     flight::Flight { image, payloads, reason, steps }
     node::Difference { after, leader, leader_supports, node, supports, until, version }
+    node::Health {
+        apply_lag, integrity, is_state_near_limit, pending_joins, problems, ready, state_bytes,
+        state_bytes_fetched, state_bytes_sent, unreadable_state, write_time,
+    }
+    node::Integrity { damaged_batches, passes, remaining_bytes, repaired_batches, scrub_rate, scrubbed_bytes }
     node::MachineStatus { address_conflicts, applied, difference, in_force, rules, snapshot, waits_for }
+    node::PendingJoin { address, node, replaces, stage }
+    node::StateMachineFailure { index, is_restoring, message, version }
+    partition::records::OpaqueBatch { bytes, count, format }
     partition::replica::Extent { durable, end, start }
     partition::replica::View { min_in_sync, partition, retention }
-    quic::JoinConfig { address, members, replaces, timeout, token }
+    partition::upkeep::Scrubbed { bytes, damaged, ends_pass, has_suspects, remaining_bytes, wants_snapshot }
+    quic::ClusterHealth { leader, leaderless, members, pending_joins, under_replicated }
+    quic::JoinConfig { address, members, replaces, timeout, token, verifies_address }
+    quic::MemberHealth { address, alarms, node, not_ready, part, problems, stop_obstacle }
     quic::SharedSettings { gossips, partitioning, raft }
     quic::TokenStatus { admitted, id, seconds_left, uses_left }
     quic::Welcome { authorities, certificate, members, node, settings }
-    state_machine::Context { feature_level, index, session, time, version }
+    state_machine::Context { caller, feature_level, index, session, time, version }
+    state_machine::QueryContext { caller, index, seen, time, version }
     state_machine::RulesInForce { name, version }
 }

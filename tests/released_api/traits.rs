@@ -9,6 +9,7 @@ use rivven_cluster::id::{LogIndex, PeerName, ReadId};
 use rivven_cluster::partition::log::Read;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::payload::Cover;
+use rivven_cluster::state_machine::DatabaseResult;
 use rivven_cluster::time::{Instant, WallSeconds};
 use rivven_cluster::*;
 use serde::{Deserialize, Serialize};
@@ -109,11 +110,23 @@ required! {
     impl quic::Resolver => Program {
         fn resolve(&self, _: &PeerName) -> quic::BoxFuture<io::Result<Vec<SocketAddr>>>;
     }
+    impl state_machine::Database => Program {
+        fn apply(&mut self, _: &state_machine::Context, _: &[u8]) -> DatabaseResult<Bytes>;
+        fn insert(&mut self, _: &[u8], _: &[u8]) -> DatabaseResult<()>;
+        fn clear(&mut self) -> DatabaseResult<()>;
+        fn commit(&mut self, _: &[state_machine::JournalChange], _: bool) -> DatabaseResult<()>;
+        fn view(&self) -> DatabaseResult<Box<dyn state_machine::View>>;
+    }
     impl state_machine::StateMachine => Program {
         fn apply(&mut self, _: LogIndex, _: &[u8]) -> Bytes;
         fn query(&self, _: &[u8]) -> Bytes;
         fn snapshot(&self) -> Bytes;
         fn restore(&mut self, _: &[u8]) -> Result<(), state_machine::RestoreError>;
+    }
+    impl state_machine::View => Program {
+        fn query(&self, _: &state_machine::QueryContext, _: &[u8]) -> DatabaseResult<Bytes>;
+        fn rows(&self, _: Option<&[u8]>, _: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()>;
+        fn journal(&self, _: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
     }
     impl typed::Replicated => State {
         type Command = State;
@@ -128,5 +141,6 @@ required! {
 dyn_compatible! {
     driver::Clock, driver::FileBytes, driver::Folder<File = Program>, driver::Observer<Program>,
     driver::SnapshotSaver, driver::Storage, machine::Machine<Input = Program, Output = Program>,
-    payload::Disguise, quic::Resolver, state_machine::StateMachine,
+    payload::Disguise, quic::Resolver, state_machine::Database, state_machine::StateMachine,
+    state_machine::View,
 }

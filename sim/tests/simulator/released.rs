@@ -1,4 +1,4 @@
-//! What the first release wrote and showed still works: its scenario files, and the paths in its guide.
+//! What earlier releases wrote and showed still works: their scenario files, and the paths in their guides.
 
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{Options, run};
@@ -22,4 +22,22 @@ mod paths_of_the_released_guide {
     use rivven_sim::shrink::shrink;
     use rivven_sim::steward::draw_command;
     use rivven_sim::storage_suite::reads_back;
+}
+
+#[expect(unused_imports, reason = "the compiler checks that the paths exist")]
+mod paths_of_the_guide_of_0_1_3 {
+    use rivven_sim::cluster::search::shrink::shrink;
+    use rivven_sim::kit::faults::{Fault, FaultKind as _};
+    use rivven_sim::protocol::{
+        Action, Explorer, FaultKind, Instant, Machine, Protocol, RegisterAction, RegisterCall, RequestId,
+        Scenario, Setting, Start, Stream, Trace, Verdict, World, explore, main, run,
+    };
+    use rivven_sim::quic::Network;
+    use rivven_sim::scenario::WorldKind;
+    use rivven_sim::storage::block_device::Device;
+    use rivven_sim::storage::database_suite::{DatabaseRig, commits_are_atomic};
+    use rivven_sim::workload::app::{Application, Call, Ticket};
+    use rivven_sim::world::pure::World as _;
+    use rivven_sim::world::{Report, contain};
+    use rivven_sim::{database_suite, storage_suite};
 }
