@@ -2,6 +2,7 @@
 
 mod backup;
 mod level_4;
+mod level_5;
 mod previous;
 mod released;
 mod segments;
