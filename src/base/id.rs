@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::redact::redact;
+
 /// ID of a node. It is never zero, and is never reused after the node was removed.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct NodeId(NonZeroU64);
@@ -190,10 +192,10 @@ impl FromStr for ClusterName {
         let bytes = text.as_bytes();
         let edges = [bytes.first(), bytes.last()];
         if text.is_empty() || text.len() > 63 || !bytes.iter().copied().all(allowed) {
-            return Err(NameError::Cluster(text.to_owned()));
+            return Err(NameError::Cluster(redact(text)));
         }
         if edges.contains(&Some(&b'-')) {
-            return Err(NameError::Cluster(text.to_owned()));
+            return Err(NameError::Cluster(redact(text)));
         }
         Ok(ClusterName(text.to_owned()))
     }
@@ -241,7 +243,7 @@ impl FromStr for PeerName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<PeerName, NameError> {
-        let wrong = || NameError::Peer(text.to_owned());
+        let wrong = || NameError::Peer(redact(text));
         let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
         let port: u16 = port.parse().map_err(|_| wrong())?;
         let bracketed = host.starts_with('[') && host.ends_with(']');

@@ -8,6 +8,7 @@ pub mod knobs;
 pub mod machine;
 pub mod payload;
 pub mod primitives;
+pub(crate) mod redact;
 pub mod rng;
 pub mod shared_map;
 pub mod time;

@@ -1,6 +1,8 @@
-//! Integer conversions and locking, for this library, its binary and the simulator.
+//! Integer conversions, locking and redaction, for this library, its binary and the simulator.
 
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
+
+pub use super::redact::redact;
 
 /// Converts without loss, because the library requires 64-bit pointers.
 #[inline]

@@ -8,7 +8,7 @@ use super::RENEWAL_INTERVAL;
 use crate::base::id::PeerName;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
-    read_pem,
+    read_pem, unreadable, unwritable,
 };
 
 /// Beginning of the line that lists the nodes.
@@ -44,7 +44,7 @@ impl ClientFile {
     /// Returns whether a file is readable and has PEM sections, unlike the configuration file of a node.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
-        // A file that has lost its line breaks counts, too: an error about its YAML would quote the private key.
+        // A file that has lost its line breaks counts, too, so that its error is about PEM and not about YAML.
         let has_section = |line: &str| line.split('#').next().is_some_and(|it| it.contains("-----BEGIN "));
         read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(has_section))
     }
@@ -55,13 +55,13 @@ impl ClientFile {
     ///
     /// Fails if the file cannot be read, or if one of its parts is missing or invalid.
     pub fn read(path: &Path) -> Result<ClientFile, CredentialsError> {
-        let unreadable = |reason: String| CredentialsError::Unreadable { path: path.to_owned(), reason };
-        // This comes first, so that no error about an address quotes a key that is on the same line.
         let credentials = CredentialFiles::single(path).read()?;
         let mut addresses = Vec::new();
         for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
-            let line = line.trim().to_ascii_lowercase();
-            let Some(list) = line.strip_prefix(ADDRESSES) else { continue };
+            let Some((label, list)) = line.trim().split_at_checked(ADDRESSES.len()) else { continue };
+            if !label.eq_ignore_ascii_case(ADDRESSES) {
+                continue;
+            }
             let names = list
                 .split('#')
                 .next()
@@ -69,13 +69,16 @@ impl ClientFile {
                 .split([',', ' ', '\t'])
                 .filter(|it| !it.is_empty());
             for name in names {
-                addresses.push(name.parse().map_err(|error| unreadable(format!("line {number}: {error}")))?);
+                // The name is checked as it is written, because a key in lower case would not be redacted.
+                let address = name.parse::<PeerName>().and_then(|_| name.to_ascii_lowercase().parse());
+                addresses.push(address.map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
             }
         }
         if addresses.is_empty() {
-            return Err(unreadable(format!(
-                "it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"
-            )));
+            return Err(unreadable(
+                path,
+                format!("it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"),
+            ));
         }
         Ok(ClientFile { addresses, credentials })
     }
@@ -99,10 +102,7 @@ impl ClientFile {
             file.as_file().sync_all()?;
             file.persist(path).map(drop).map_err(|error| error.error)
         };
-        write().map_err(|error| CredentialsError::Unwritable {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        })
+        write().map_err(|error| unwritable(path, &error))
     }
 }
 

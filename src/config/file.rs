@@ -15,6 +15,7 @@ use super::http::Port;
 use super::prepare::prepare;
 use super::{Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
+use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Reply, Request, extension};
@@ -139,7 +140,7 @@ impl NodeFile {
     /// [`NodeFileError::File`] if the file is unreadable or invalid, or lacks a required key.
     pub fn read(path: &Path) -> Result<NodeFile, NodeFileError> {
         let wrong =
-            |error: &dyn Display| NodeFileError::File { path: path.to_owned(), problem: error.to_string() };
+            |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
         let settings =
             Settings::parse(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;

@@ -42,6 +42,7 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Location, Spanned};
 
 use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, is_binary, redact};
 use crate::node::Limits;
 use crate::quic::ConnectionLimits;
 use crate::raft::Timing;
@@ -134,7 +135,7 @@ pub struct TlsPaths {
     pub key: PathBuf,
 }
 
-/// An error in a configuration file.
+/// An error in a configuration file. It never quotes a private key.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub struct ConfigError {
     /// Path of the key, such as `cluster.raft.peers`.
@@ -327,8 +328,12 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
             core::str::from_utf8(text).map(str::to_owned).map_err(|error| {
                 let before = &text[..error.valid_up_to()];
                 let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-                let problem =
-                    format!("the byte 0x{:02x} is not UTF-8: save the file as UTF-8", text[before.len()]);
+                // A byte of a binary file may belong to a key in DER.
+                let problem = if text.iter().any(|byte| is_binary(char::from(*byte))) {
+                    "it is binary: use a text file".to_owned()
+                } else {
+                    format!("the byte 0x{:02x} is not UTF-8: save the file as UTF-8", text[before.len()])
+                };
                 ConfigError { key: "the file".to_owned(), line: u64::try_from(line).ok(), problem }
             })
         }
@@ -349,15 +354,46 @@ fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
         let path = path.filter(|path| path != ".");
         let key = path.map_or("the file".to_owned(), |path| path.trim_end_matches(".value").to_owned());
         let line = error.location().map(|location| location.line());
-        ConfigError { key, line, problem: explain(&error.to_string(), text, line) }
+        if !has_cluster_section(text) {
+            return other_file(text, line);
+        }
+        let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
+        let source = number.checked_sub(1).and_then(|number| text.lines().nth(number));
+        let problem = explain(&error.to_string(), source);
+        // A short line of a key cannot be recognized without the other lines.
+        let is_of_key =
+            |source: &&str| !source.is_empty() && source.chars().all(is_base64) && find_key(text).is_some();
+        let hide = |quoted: &str| match source.map(str::trim).filter(is_of_key) {
+            Some(source) => redact(&quoted.replace(source, KEY_PLACEHOLDER)),
+            None => redact(quoted),
+        };
+        ConfigError { key: hide(&key), line, problem: hide(&problem) }
     })
+}
+
+/// Returns whether a text that may be invalid YAML has the key `cluster`.
+fn has_cluster_section(text: &str) -> bool {
+    text.match_indices("cluster").any(|(start, key)| {
+        let is_word = !text[..start].ends_with(is_base64);
+        is_word && text[start + key.len()..].trim_start_matches(['"', '\'', ' ']).starts_with(':')
+    })
+}
+
+/// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
+fn other_file(text: &str, line: Option<u64>) -> ConfigError {
+    let problem = if find_key(text).is_some() {
+        "it is a certificate or a key: use the YAML file of a node, and pass a certificate as `--operator` in the CLI"
+    } else {
+        "it has no section `cluster`: use the YAML file of a node, or begin its settings with the line `cluster:`"
+    };
+    ConfigError { key: "the file".to_owned(), line, problem: problem.to_owned() }
 }
 
 /// A character that some editors insert instead of a space.
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Describes an error of the parser in terms of the file.
-fn explain(error: &str, text: &str, line: Option<u64>) -> String {
+/// Describes an error of the parser in terms of the file. `source` is the line that it refers to.
+fn explain(error: &str, source: Option<&str>) -> String {
     let what = error.lines().next().unwrap_or_default();
     let what = what.rsplit_once(" at line ").map_or(what, |(what, _)| what);
     // The parser's advice is meant for programmers, not for the author of the file.
@@ -366,14 +402,13 @@ fn explain(error: &str, text: &str, line: Option<u64>) -> String {
         "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
         other => other,
     };
-    let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
-    match number.checked_sub(1).and_then(|number| text.lines().nth(number)) {
+    match source {
         Some(source) if source.contains(NO_BREAK_SPACE) => {
             format!(
                 "{what}; the line has a no-break space, which YAML does not accept as a space: replace it"
             )
         }
-        Some(source) => format!("{what}; the line reads {:?}", source.trim()),
+        Some(source) => format!("{}; the line reads {:?}", redact(what), redact(source.trim())),
         None => what.to_owned(),
     }
 }
@@ -525,7 +560,7 @@ fn parsed<T: core::str::FromStr<Err = crate::base::id::NameError>>(
 }
 
 fn wrong<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
-    ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: problem.to_owned() }
+    ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: redact(problem) }
 }
 
 fn line_of(location: Location) -> Option<u64> {

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 use super::{ConfigError, TlsPaths, wrong};
+use crate::base::redact::find_key;
 
 /// The section `tls` of a file.
 #[derive(Deserialize)]
@@ -19,11 +20,20 @@ pub(super) struct Tls {
 impl Tls {
     pub(super) fn read(&self, folder: &Path) -> Result<TlsPaths, ConfigError> {
         Ok(TlsPaths {
-            ca: read("cluster.tls.ca", &self.ca, folder)?,
-            cert: read("cluster.tls.cert", &self.cert, folder)?,
-            key: read("cluster.tls.key", &self.key, folder)?,
+            ca: read_pem_path("cluster.tls.ca", &self.ca, folder)?,
+            cert: read_pem_path("cluster.tls.cert", &self.cert, folder)?,
+            key: read_pem_path("cluster.tls.key", &self.key, folder)?,
         })
     }
+}
+
+/// Like [`read`], but also rejects the content of a PEM file in place of its path.
+fn read_pem_path(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result<PathBuf, ConfigError> {
+    let path = read(key, given, folder)?;
+    if find_key(&given.value.to_string_lossy()).is_some() && !path.exists() {
+        return Err(wrong(key, given, "this is the content of a file: save it as a file, and name its path"));
+    }
+    Ok(path)
 }
 
 /// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.

@@ -319,3 +319,72 @@ fn guide_states_the_real_defaults() {
     }
     assert!(compared > 30, "only {compared} defaults were found in the tables");
 }
+
+/// Returns a new private key in PEM, and the line of its body.
+fn private_key() -> (String, String) {
+    let pem = crate::quic::generate_key().unwrap();
+    let body = pem.lines().nth(1).unwrap().to_owned();
+    (pem, body)
+}
+
+#[track_caller]
+fn assert_hides(error: &impl std::error::Error, secret: &str) {
+    let shown = format!("{error} {error:?}").to_ascii_lowercase();
+    let secret = secret.to_ascii_lowercase();
+    assert!((8..=secret.len()).all(|end| !shown.contains(&secret[end - 8..end])), "{shown}");
+}
+
+#[test]
+fn file_of_another_kind_is_never_quoted() {
+    let (pem, body) = private_key();
+    for text in [
+        pem.replace('\n', " "),
+        pem.replace('\n', ""),
+        pem.replace('\n', "\\n"),
+        pem.replace('\n', "\r\n    "),
+        format!("{pem:?}"),
+        format!("{{\"key\": {pem:?}}}"),
+        body.clone(),
+        body.to_ascii_lowercase(),
+    ] {
+        assert_hides(&parse(&text).unwrap_err(), &body);
+    }
+    assert!(parse(&pem).unwrap_err().problem.contains("it is a certificate or a key"));
+    assert_eq!(decode(b"\x30\x2e\x02\x01\x00\xd2").unwrap_err().problem, "it is binary: use a text file");
+}
+
+#[test]
+fn key_that_is_pasted_into_the_file_is_never_quoted() {
+    let (pem, body) = private_key();
+    for key in [format!("{pem:?}"), pem.replace('\n', " "), body.clone()] {
+        for line in [
+            format!("tls:\n    ca: a\n    cert: b\n    key: {key}"),
+            format!("tls: {key}"),
+            format!("{key}: 1"),
+            format!("name: {key}"),
+            format!("metrics_address: {key}"),
+            format!("advertise_address: {key}"),
+            format!("memory_bytes: {key}"),
+            key.clone(),
+        ] {
+            assert_hides(&error_of("  raft:", &format!("  {line}\n  raft:")), &body);
+        }
+    }
+    let pasted = error_of("  raft:", &format!("  tls: {{ca: a, cert: b, key: {pem:?}}}\n  raft:"));
+    assert_says(&pasted, "cluster.tls.key", 4, &["name its path"]);
+}
+
+#[test]
+fn key_in_place_of_a_path_or_a_name_is_never_quoted() {
+    let (pem, body) = private_key();
+    for key in [pem.clone(), pem.replace('\n', " "), body.clone()] {
+        let path = Path::new(&key);
+        assert_hides(&NodeFile::read(path).unwrap_err(), &body);
+        assert_hides(&ClientFile::read(path).unwrap_err(), &body);
+        assert_hides(&crate::quic::Credentials::read(path, path, path).unwrap_err(), &body);
+        assert_hides(&crate::quic::Authority::read(path).err().unwrap(), &body);
+        assert_hides(&crate::driver::SystemFolder::look(path).unwrap_err(), &body);
+        assert_hides(&key.parse::<ClusterName>().unwrap_err(), &body);
+        assert_hides(&key.parse::<PeerName>().unwrap_err(), &body);
+    }
+}

@@ -98,7 +98,10 @@ pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
 #[cfg(feature = "config")]
-pub(crate) use self::tls::{authority::generate_key, credentials::read_pem};
+pub(crate) use self::tls::{
+    authority::generate_key,
+    credentials::{read_pem, unreadable, unwritable},
+};
 #[cfg(feature = "config")]
 pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, join::inspection::Inspection};
 #[doc(hidden)]

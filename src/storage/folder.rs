@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{StorageError, dsync};
+use crate::base::redact::redact_path;
 
 /// A flat directory of files, in which [`SegmentStorage`](super::segments::SegmentStorage) keeps its log.
 ///
@@ -181,7 +182,7 @@ impl SystemFolder {
 }
 
 fn cannot_open(path: &Path, error: &io::Error) -> StorageError {
-    StorageError::Open { place: path.display().to_string(), reason: error.to_string() }
+    StorageError::Open { place: redact_path(path).display().to_string(), reason: error.to_string() }
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]

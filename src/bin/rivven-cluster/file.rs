@@ -12,12 +12,6 @@ pub const DEFAULT: &str = "rivven/node.yaml";
 
 /// Reads the settings of a file.
 pub fn settings(path: &Path) -> Result<(Settings, Runnable), Failure> {
-    if ClientFile::is_at(path) {
-        return Err(Failure(format!(
-            "{} is a certificate, but this command needs the configuration file of a node; pass the certificate as --operator",
-            path.display()
-        )));
-    }
     let NodeFile { settings, runnable, .. } = NodeFile::read(path)?;
     Ok((settings, runnable))
 }

@@ -61,9 +61,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rivven_cluster::driver::{AUDIT_TARGET, run_dedicated};
+use rivven_cluster::primitives::redact;
 
 use self::lines::{EVENTS, LOG, Writer};
-use crate::output::{Failure, without_tokens};
+use crate::output::Failure;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -129,11 +130,12 @@ enum Command {
 
 /// Returns the filter of `RUST_LOG`. A node writes its whole audit log unless that variable names it, or is `off`.
 fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
+    // The parser prints each directive that it does not understand.
+    let directives = redact(&std::env::var("RUST_LOG").unwrap_or_default());
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
-        .from_env_lossy();
-    let is_chosen =
-        std::env::var("RUST_LOG").is_ok_and(|value| value == "off" || value.contains(AUDIT_TARGET));
+        .parse_lossy(&directives);
+    let is_chosen = directives == "off" || directives.contains(AUDIT_TARGET);
     match format!("{AUDIT_TARGET}=info").parse() {
         Ok(audit) if matches!(command, Command::Run(_)) && !is_chosen => filter.add_directive(audit),
         Ok(_) | Err(_) => filter,
@@ -143,8 +145,10 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
 fn main() -> ExitCode {
     let matches = match help::grouped(Arguments::command()).try_get_matches() {
         Ok(matches) => matches,
-        Err(error) if error.use_stderr() && without_tokens(&error.to_string()) != error.to_string() => {
-            eprintln!("{}\nPass a join token with --token.", without_tokens(&error.to_string()));
+        Err(error) if error.use_stderr() && redact(&error.to_string()) != error.to_string() => {
+            eprintln!(
+                "{error}\nPass a join token with --token, and a key or a certificate as the path of its file."
+            );
             return ExitCode::from(2);
         }
         Err(error) => error.exit(),

@@ -5,7 +5,7 @@ use std::fmt::{self, Arguments};
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Mutex;
 
-use rivven_cluster::primitives::lock;
+use rivven_cluster::primitives::{lock, redact};
 
 /// The first write error, except that of a closed pipe.
 static PROBLEM: Mutex<Option<String>> = Mutex::new(None);
@@ -21,9 +21,9 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes to the standard error, and ignores write errors.
+/// Writes to the standard error without private keys and join tokens, and ignores write errors.
 pub fn complain(text: Arguments<'_>) {
-    let _ = io::stderr().lock().write_fmt(text);
+    let _ = io::stderr().lock().write_all(redact(&text.to_string()).as_bytes());
 }
 
 /// Remembers a write error. Returns false if there was one.
@@ -43,7 +43,7 @@ pub fn check() -> Result<(), Failure> {
     problem.map_or(Ok(()), |problem| Err(Failure(format!("cannot write the output: {problem}"))))
 }
 
-/// An error message for the terminal.
+/// An error message for the terminal. It is displayed without private keys and join tokens.
 #[derive(Debug)]
 pub struct Failure(pub String);
 
@@ -55,17 +55,6 @@ impl<E: std::error::Error> From<E> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_tokens(&self.0))
+        f.write_str(&redact(&self.0))
     }
-}
-
-/// Hides join tokens, which a user may have typed in place of any other argument.
-pub fn without_tokens(text: &str) -> String {
-    let mut parts = text.split("rivven1-");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, part| {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '-');
-        // A name such as rivven1-a is far shorter than a token.
-        if part.len() - rest.len() > 40 { text + "<token>" + rest } else { text + "rivven1-" + part }
-    })
 }

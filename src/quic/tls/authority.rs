@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::credentials::what_is_wrong;
+use super::credentials::{unreadable, unwritable, what_is_wrong};
 use super::identity::names_of;
 use super::token::authority_hash;
 use crate::application::access::Principal;
@@ -128,20 +128,16 @@ impl Authority {
     pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
         let read = |name: &str| {
             let path = dir.join(name);
-            fs::read_to_string(&path)
-                .map_err(|error| CredentialsError::Unreadable { path, reason: error.to_string() })
+            fs::read_to_string(&path).map_err(|error| unreadable(&path, error.to_string()))
         };
         let (certificate_pem, key) = (read(AUTHORITY_FILES.0)?, read(AUTHORITY_FILES.1)?);
         let path = dir.join(AUTHORITY_FILES.0);
         let certificates = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
-        let certificates: Vec<CertificateDer<'static>> =
-            certificates.collect::<Result<_, _>>().map_err(|error| CredentialsError::Unreadable {
-                path: path.clone(),
-                reason: what_is_wrong(&error),
-            })?;
-        let key = KeyPair::from_pem(&key).map_err(|_| CredentialsError::Unreadable {
-            path: dir.join(AUTHORITY_FILES.1),
-            reason: "it contains no usable private key in PEM".to_owned(),
+        let certificates: Vec<CertificateDer<'static>> = certificates
+            .collect::<Result<_, _>>()
+            .map_err(|error| unreadable(&path, what_is_wrong(&error)))?;
+        let key = KeyPair::from_pem(&key).map_err(|_| {
+            unreadable(&dir.join(AUTHORITY_FILES.1), "it contains no usable private key in PEM".to_owned())
         })?;
         // While an authority is being replaced, the file also contains the certificate of the other one.
         let is_its = |certificate: &CertificateDer<'_>| {
@@ -150,7 +146,7 @@ impl Authority {
         };
         let certificate = certificates.into_iter().find(is_its).ok_or_else(|| {
             let reason = format!("it contains no certificate for the key in {}", AUTHORITY_FILES.1);
-            CredentialsError::Unreadable { path, reason }
+            unreadable(&path, reason)
         })?;
         let issuer = Issuer::from_ca_cert_der(&certificate, key)?;
         Ok(Authority { keys: Keys::System, issuer, certificate, certificate_pem })
@@ -172,7 +168,7 @@ impl Authority {
     pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
         let path = dir.join(AUTHORITY_FILES.1);
         let protected = fs::File::open(&path).and_then(|file| keep_secret(&file));
-        protected.map_err(|error| CredentialsError::Unwritable { path, reason: error.to_string() })
+        protected.map_err(|error| unwritable(&path, &error))
     }
 
     /// Returns whether `dir` contains both `ca.pem` and `ca.key`.
@@ -354,7 +350,7 @@ fn write_file(path: &Path, text: &str, secret: bool) -> Result<(), CredentialsEr
         }
         file.write_all(text.as_bytes())
     };
-    write().map_err(|error| CredentialsError::Unwritable { path: path.to_owned(), reason: error.to_string() })
+    write().map_err(|error| unwritable(path, &error))
 }
 
 /// Restricts a file to its owner.

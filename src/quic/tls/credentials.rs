@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::identity::holder_of;
 use crate::application::access::{CertificateId, Principal, Sender};
+use crate::base::redact::{redact, redact_path};
 use crate::quic::{Identity, IdentityError};
 
 /// A certificate and its private key, with the certificate authorities (CAs) that its holder trusts.
@@ -223,8 +224,13 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
 /// Word in the header of a key that is protected by a passphrase, in all of its formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
 
-fn unreadable(path: &Path, reason: String) -> CredentialsError {
-    CredentialsError::Unreadable { path: path.to_owned(), reason }
+pub(crate) fn unreadable(path: &Path, reason: String) -> CredentialsError {
+    CredentialsError::Unreadable { path: redact_path(path), reason }
+}
+
+pub(crate) fn unwritable(path: &Path, error: &std::io::Error) -> CredentialsError {
+    // The error of a temporary file repeats its path.
+    CredentialsError::Unwritable { path: redact_path(path), reason: redact(&error.to_string()) }
 }
 
 /// Describes an error in a PEM file without quoting its content, which may be a private key.

@@ -1,0 +1,193 @@
+//! Removes private keys and join tokens from text that an error quotes.
+//!
+//! An error quotes the value that is wrong, and that value can be a secret: a user passes the content of a file instead
+//! of its path, or a client's file instead of a node's. The key may have lost its line breaks or its `BEGIN` line, or
+//! have been encoded again, so it is recognized by its shape and not parsed.
+//!
+//! An error is redacted when it is created, so that its fields, `Display` and `Debug` are equally safe.
+
+use core::ops::Range;
+#[cfg(feature = "driver-core")]
+use std::path::{Path, PathBuf};
+
+/// Text that stands for a key, or for a PEM section that may be one.
+pub(crate) const KEY_PLACEHOLDER: &str = "<key material>";
+
+/// Returns `text` with placeholders instead of private keys and join tokens.
+///
+/// It drops everything from the first to the last sign of a key, whatever separates the lines of that key.
+#[must_use]
+pub fn redact(text: &str) -> String {
+    match find_key(text) {
+        Some(key) => redact_tokens(&format!("{}{KEY_PLACEHOLDER}{}", &text[..key.start], &text[key.end..])),
+        None => redact_tokens(text),
+    }
+}
+
+/// Returns the path that an error may quote.
+#[cfg(feature = "driver-core")]
+pub(crate) fn redact_path(path: &Path) -> PathBuf {
+    let text = path.to_string_lossy();
+    let redacted = redact(&text);
+    if redacted == text { path.to_owned() } else { redacted.into() }
+}
+
+/// Returns the part of `text` that looks like a key in PEM, base64, hexadecimal or DER.
+pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
+    let mut signs = Vec::new();
+    for marker in PEM_MARKERS {
+        signs.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
+    }
+    let mut key_end = None;
+    for word in words(text) {
+        let letters = &text[word.clone()];
+        let is_next_line = key_end.is_some_and(|end| is_line_break(&text[end..word.start]));
+        if is_encoded(letters) {
+            key_end = Some(word.end);
+            signs.push(word);
+        } else if is_next_line && !letters.bytes().all(|byte| byte.is_ascii_lowercase()) {
+            // The last line of a key can be too short to be recognized by itself.
+            signs.push(word);
+        }
+    }
+    let binary = text.match_indices(is_binary);
+    if binary.clone().count() >= BINARY_MIN {
+        signs.extend(binary.map(|(start, found)| start..start + found.len()));
+    }
+    let start = signs.iter().map(|sign| sign.start).min()?;
+    let end = signs.iter().map(|sign| sign.end).max()?;
+    Some(start..end)
+}
+
+/// Returns whether a character occurs in base64, including its variant and its escapes for URLs.
+pub(crate) fn is_base64(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "+/=-_%".contains(letter)
+}
+
+/// Returns whether a character stands for a byte that text does not contain.
+pub(crate) fn is_binary(letter: char) -> bool {
+    letter == char::REPLACEMENT_CHARACTER || (letter.is_ascii_control() && !letter.is_ascii_whitespace())
+}
+
+/// Returns the positions of the runs of base64 characters.
+fn words(text: &str) -> Vec<Range<usize>> {
+    let mut words: Vec<Range<usize>> = Vec::new();
+    for (position, _) in text.match_indices(is_base64) {
+        match words.last_mut() {
+            Some(word) if word.end == position => word.end += 1,
+            Some(_) | None => words.push(position..position + 1),
+        }
+    }
+    words
+}
+
+/// Returns whether `gap` can be what is left of a line break after it was escaped, quoted or indented.
+fn is_line_break(gap: &str) -> bool {
+    gap.chars().all(|letter| letter.is_whitespace() || "\\rn\"',".contains(letter))
+}
+
+fn is_encoded(word: &str) -> bool {
+    let is_hexadecimal = |part: &[u8]| part.iter().all(u8::is_ascii_hexdigit);
+    word.contains(ED25519_PREFIX)
+        || word.as_bytes().windows(BASE64_WINDOW).any(is_random)
+        || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
+}
+
+/// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
+fn is_random(window: &[u8]) -> bool {
+    let class = |byte: u8| {
+        byte.is_ascii_alphanumeric().then_some((byte.is_ascii_uppercase(), byte.is_ascii_lowercase()))
+    };
+    let is_change = |pair: &&[u8]| class(pair[0]).zip(class(pair[1])).is_some_and(|(one, next)| one != next);
+    let count = |is_of_case: fn(&u8) -> bool| window.iter().filter(|byte| is_of_case(byte)).count();
+    window.windows(2).filter(is_change).count() >= CHANGES_MIN
+        && count(u8::is_ascii_uppercase) >= EACH_CASE_MIN
+        && count(u8::is_ascii_lowercase) >= EACH_CASE_MIN
+}
+
+fn redact_tokens(text: &str) -> String {
+    let mut parts = text.split(TOKEN_PREFIX);
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '-');
+        if part.len() - rest.len() > TOKEN_LENGTH_MIN {
+            redacted.extend(["<token>", rest]);
+        } else {
+            redacted.extend([TOKEN_PREFIX, part]);
+        }
+    }
+    redacted
+}
+
+const PEM_MARKERS: [&str; 2] = ["-----BEGIN", "KEY-----"];
+/// Beginning of every key that this library generates, in base64.
+const ED25519_PREFIX: &str = "MC4CAQAw";
+/// Number of characters that are judged together. The shortest key has 43 in base64.
+const BASE64_WINDOW: usize = 32;
+/// Changes between upper case, lower case and digits in a window. Base64 has 19 on average, and camel case about 9.
+const CHANGES_MIN: usize = 12;
+/// Letters of each case in a window. Base64 has 13 on average, and a hash or a UUID has only one case.
+const EACH_CASE_MIN: usize = 6;
+/// Length of the shortest key in hexadecimal DER. A SHA-256 hash, as in the path of a container's volume, is shorter.
+const HEXADECIMAL_WINDOW: usize = 96;
+/// Number of binary characters from which a text counts as DER. The header of a key alone has more.
+const BINARY_MIN: usize = 5;
+const TOKEN_PREFIX: &str = "rivven1-";
+/// Length after the prefix. A name such as `rivven1-a` is far shorter than a token.
+const TOKEN_LENGTH_MIN: usize = 40;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Random lines in the layout of a PEM body.
+    const BODY: [&str; 3] = [
+        "q3Zr8LwK1vTn0YbHc5XeJ7uPa2MdG9sFo4RiW6tBy+NkD1hVx/CmE8jQz0UlS3gA",
+        "7pOfI2nYb5KcT9wLr4HdZ1xMe6VaJ0uGs8QiB3tNy/WkF7hDo+XmC2jRv5ElP9zS",
+        "Tq4w9A==",
+    ];
+
+    #[test]
+    fn key_is_redacted_whatever_separates_its_lines() {
+        for separator in ["\n", "\r\n", " ", "", "\\n", "\\r\\n", "\n    ", "\", \"", "%0A"] {
+            let body = BODY.join(separator);
+            let pem = ["-----BEGIN PRIVATE KEY-----", &body, "-----END PRIVATE KEY-----"].join(separator);
+            for key in [&body, &pem] {
+                let redacted = redact(&format!("cannot read {key}: no such file"));
+                assert_eq!(redacted, "cannot read <key material>: no such file", "{separator:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn reason_after_a_key_is_kept() {
+        let redacted = redact(&format!("{}: No such file", BODY[0]));
+        assert_eq!(redacted, "<key material>: No such file");
+    }
+
+    #[test]
+    fn hexadecimal_and_binary_keys_are_redacted() {
+        assert_eq!(redact(&"302e0201".repeat(12)), KEY_PLACEHOLDER);
+        assert_eq!(redact(&String::from_utf8_lossy(b"\xffa\xfeb\xfdc\xfcd\xfb")), KEY_PLACEHOLDER);
+    }
+
+    #[test]
+    fn token_is_redacted() {
+        let token = format!("rivven1-prod-{}-{}", "0a".repeat(20), "1b".repeat(22));
+        assert_eq!(redact(&format!("unexpected '{token}' found")), "unexpected '<token>' found");
+    }
+
+    #[test]
+    fn paths_and_names_are_kept() {
+        for text in [
+            "rivven1-a:9093",
+            "/Users/JohnSmith/MyProjects/RivvenCluster/NodeOne/node.yaml",
+            "/mnt/DATA/RIVVEN/prod-cluster/node1/data/log-0000000000000001",
+            "/tmp/.tmpA1bC2d/first/authority/ca.pem",
+            "/var/lib/kubelet/pods/3f2b8c1e-9d4a-4e6f-b7a1-0c5d2e8f9a3b/volumes",
+            &format!("/var/lib/docker/volumes/{}/_data", "3f2b8c1e".repeat(8)),
+        ] {
+            assert_eq!(redact(text), text);
+        }
+    }
+}
