@@ -10,6 +10,7 @@ use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFol
 use crate::formation::FormationState;
 use crate::node::{Durable, Outdated, StartError};
 use crate::partition::metadata::FEATURE_LEVEL;
+use crate::storage::backup::check_restored;
 
 /// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
 pub(super) const SET_ASIDE: &str = "removed-";
@@ -62,7 +63,8 @@ impl NodeFile {
             (Ok(true), Ok(folder)) => folder,
             (Ok(true), Err(error)) => return DataState::Unusable(error.to_string()),
         };
-        let store = SegmentStorage::resume(folder, &Owner { cluster: cluster.clone(), node }, 0, |_| {});
+        let owner = Owner { cluster: cluster.clone(), node };
+        let store = check_restored(&folder).and_then(|()| SegmentStorage::resume(folder, &owner, 0, |_| {}));
         match store.and_then(|mut store| store.recover()) {
             Ok(durable) => state_of(&durable),
             Err(error) if error.needs_correction() => DataState::Unusable(error.to_string()),

@@ -14,11 +14,13 @@ use super::data::{DataState, has_store};
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::driver::{Folder as _, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::extension::{self, NodeRequest};
 use crate::quic::{Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings};
+use crate::storage::backup::check_restored;
 
 pub(super) const FILE: &str = "node.yaml";
 const FIRST_TOKEN_USES: u32 = 10;
@@ -173,6 +175,7 @@ impl NodeFolder {
     ) -> Result<JoinToken, FolderError> {
         template::check_address(address).map_err(FolderError::Invalid)?;
         let (lock, data) = (self.lock()?, self.path.join("data"));
+        self.check_no_restore()?;
         let has_run = data.join("lock").exists() || has_store(&data).unwrap_or(true);
         if self.file().exists() && !self.path.join(FIRST_TOKEN).exists() || has_run {
             return Err(self.occupied(
@@ -220,6 +223,18 @@ impl NodeFolder {
             self.complete(&lock, &text, &data).map(|()| token)
         };
         write().map_err(|error| self.failed(error))
+    }
+
+    /// Rejects a directory with an incomplete restore, in which no other node may be set up.
+    pub(super) fn check_no_restore(&self) -> Result<(), FolderError> {
+        match SystemFolder::look(&self.path.join("data")).and_then(|data| check_restored(&data)) {
+            Err(error @ StorageError::Unfinished { .. }) if self.file().exists() => Err(error.into()),
+            Err(StorageError::Unfinished { .. }) => Err(self.occupied(
+                "contains a restore that did not finish: restore an intact backup, or delete the directory"
+                    .to_owned(),
+            )),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     /// Generates the CA. Its key appears last, and only when it is complete.
@@ -298,11 +313,11 @@ impl NodeFolder {
     }
 
     pub(super) fn occupied(&self, reason: String) -> FolderError {
-        FolderError::Occupied(self.path.clone(), reason)
+        FolderError::Occupied(redact_path(&self.path), reason)
     }
 
     pub(super) fn failed(&self, error: io::Error) -> FolderError {
-        FolderError::Io(self.path.clone(), error)
+        FolderError::Io(redact_path(&self.path), error)
     }
 }
 

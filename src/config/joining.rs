@@ -179,6 +179,7 @@ impl NodeFolder {
     }
 
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
+        self.check_no_restore()?;
         let (node, data) = match self.inspect()? {
             (FolderState::Empty, _) => return self.plan_without_file(config),
             (FolderState::Ready(node) | FolderState::DataLost(node), data)

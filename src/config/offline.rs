@@ -6,12 +6,14 @@ use std::path::Path;
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::folder::{FILE, FolderError, NodeFolder};
 use crate::application::state_machine::StateMachine;
+use crate::base::redact::redact_path;
 use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
 use crate::quic::system_entropy;
 use crate::storage::backup::{
-    Backup, BackupError, Contents, back_up_with_database, check_restored, place_of, verify_database,
+    Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
+    has_node_data, place_of, verify_database,
 };
 
 /// The reason why an operation on a stopped node has failed.
@@ -34,7 +36,10 @@ pub enum OfflineError {
 
 /// These methods block. Pass the state machine with which the node would start.
 impl NodeFile {
-    /// Does what `rivven-cluster backup` does, and includes a [state on disk](crate::state_machine::Stored).
+    /// Does what `rivven-cluster backup --data-dir` does, and includes a [state on disk](crate::state_machine::Stored).
+    ///
+    /// The backup lacks every write that this node has not received, and the partitions of which it has no replica. While the
+    /// cluster has a quorum, use [`Client::back_up_to_file`](crate::Client::back_up_to_file) instead.
     ///
     /// # Errors
     ///
@@ -54,16 +59,18 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged. Nothing was changed then.
+    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged. A node that has data is
+    /// unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(&self, machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
+        self.begin_restore()?;
         let open =
             || Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?));
         open()?.verify()?;
         self.restore_backup(machine.stored().into_iter().fold(open()?, Backup::with_database))
     }
 
-    /// Restores an open backup, like [`restore`](Self::restore).
+    /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
     ///
     /// In a directory of `init` that is new or belongs to another node, both methods do what [`NodeFolder::restore`] does.
     ///
@@ -71,6 +78,7 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged or of another node.
     pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
+        self.begin_restore()?;
         if let Some(folder) = self.folder_for(&backup)? {
             return folder.restore(backup, &Default::default());
         }
@@ -80,6 +88,39 @@ impl NodeFile {
         );
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         Ok(backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?)
+    }
+
+    /// Prevents this node from starting until a restore succeeds, unless it has data. Returns whether it did.
+    ///
+    /// The node would otherwise bootstrap an empty cluster after a failed restore. The methods that restore call this first. Call
+    /// it yourself before a step of your own that can fail, such as downloading the backup or [`Backup::read`].
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError::Storage`] if the node is running, or if its data directory cannot be written.
+    pub fn begin_restore(&self) -> Result<bool, OfflineError> {
+        let data_dir = &self.runnable.data_dir;
+        // Claiming the directory writes to its lock file.
+        if data_dir.exists() && has_node_data(&SystemFolder::look(data_dir)?)? {
+            return Ok(false);
+        }
+        let folder = SystemFolder::claim(data_dir)?;
+        Ok(begin_restore(&folder)?)
+    }
+
+    /// Discards a failed or interrupted restore, as `rivven-cluster restore --abandon` does. Returns whether there was one.
+    ///
+    /// The node can then start without data. Delete the database of a state on disk, too, which may have a part of the backup.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError::Storage`] if the data directory is in use or cannot be written.
+    pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
+        let data_dir = &self.runnable.data_dir;
+        if !data_dir.exists() || has_node_data(&SystemFolder::look(data_dir)?)? {
+            return Ok(false);
+        }
+        Ok(abandon_restore(&SystemFolder::claim(data_dir)?)?)
     }
 
     /// Checks that a backup is of this node, or that the node's directory can be set up for it.
@@ -133,5 +174,5 @@ impl NodeFile {
 
 /// Adds the path of the backup to an error.
 fn at(path: &Path, error: &io::Error) -> BackupError {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
+    io::Error::new(error.kind(), format!("{}: {error}", redact_path(path).display())).into()
 }

@@ -5,7 +5,7 @@
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
@@ -15,10 +15,11 @@ use super::offline::OfflineError;
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
 use crate::base::id::PeerName;
+use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
 use crate::quic::{Authority, CredentialFiles, Identity, SharedSettings, system_entropy};
-use crate::storage::backup::{Backup, BackupError, Contents, abandon_restore, check_vacant};
+use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
 
 /// Name of the configuration file while the data is being restored.
 const STAGED: &str = "node.yaml.restoring";
@@ -46,42 +47,62 @@ impl NodeFolder {
     /// # Errors
     ///
     /// [`OfflineError`] if the directory has data, if the CA is missing or of another cluster, or if the backup is damaged. The
-    /// call can then be repeated.
+    /// call can then be repeated. Until it succeeds, no node starts in a directory that had no data: see
+    /// [`NodeFile::begin_restore`].
     pub fn restore(
         &self,
         backup: Backup<impl Read>,
         options: &RestoreOptions,
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
+        let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
+        if let Some(file) = &earlier {
+            file.begin_restore()?;
+        }
         backup.check_database()?;
         let owner = backup.owner().clone();
         let authority = self.authority_for(&owner, options)?;
-        let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
         let text = self.restored_text(&backup, earlier.as_ref(), options)?;
         let data_dir = Settings::parse(&text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
         if earlier.is_none() && self.path().join(STAGED).exists() {
-            abandon_restore(&data)?;
+            restart_restore(&data)?;
         }
         check_vacant(&data)?;
         self.write_credentials(&owner, &authority, &text)?;
         let prepare = || {
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
-            self.write(if earlier.is_some() { FILE } else { STAGED }, &text)
+            if earlier.is_none() {
+                return self.write(STAGED, &text);
+            }
+            remove_if_present(&self.path().join(STAGED))?;
+            self.write(FILE, &text)
         };
         prepare().map_err(|error| self.failed(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let contents = backup.restore_to(&data, |data| SegmentStorage::open(data, &owner, salt))?;
+        if let Err(error) = self.mark_data() {
+            // A repeated restore would reject the complete data.
+            restart_restore(&data)?;
+            return Err(self.failed(error).into());
+        }
         drop(data);
-        let finish = || {
-            if self.path().join("data").is_dir() {
-                self.write(&format!("data/{MARK}"), "")?;
-            }
-            self.write(FILE, &text)?;
-            remove_if_present(&self.path().join(STAGED))
-        };
-        finish().map_err(|error| self.failed(error))?;
+        if earlier.is_none() {
+            let published =
+                fs::rename(self.path().join(STAGED), self.file()).and_then(|()| sync(self.path()));
+            published.map_err(|error| self.failed(error))?;
+        }
         Ok(contents)
+    }
+
+    /// Marks the default data directory as `init` and `join` do.
+    fn mark_data(&self) -> io::Result<()> {
+        let data = self.path().join("data");
+        if data.is_dir() {
+            fs::write(data.join(MARK), "")?;
+            sync(&data)?;
+        }
+        Ok(())
     }
 
     /// Returns the directory of the CA, after checking that it can belong to the backup.
@@ -90,7 +111,7 @@ impl NodeFolder {
         if !Authority::exists(&path) {
             let advice = "has no ca.pem and ca.key: pass the directory of the cluster's CA (`--authority`), or run `init` \
                           first to create a new CA";
-            return Err(FolderError::Occupied(path, advice.to_owned()));
+            return Err(FolderError::Occupied(redact_path(&path), advice.to_owned()));
         }
         match Authority::read(&path)?.name().filter(|name| name != owner.cluster.as_str()) {
             Some(name) => {

@@ -246,9 +246,9 @@ pub enum StorageError {
         /// Description of the damage.
         reason: String,
     },
-    /// The store contains an incomplete restore. Restore the backup again. Nothing was changed.
+    /// A restore into the store has failed or was interrupted. Repeat it, or abandon it. Nothing was changed.
     #[error(
-        "{place} contains only a part of a backup, because a restore did not finish: restore the backup again"
+        "no node starts in {place}, because a restore did not finish: restore an intact backup, or discard the restore with `restore --abandon`"
     )]
     Unfinished {
         /// Location of the store.

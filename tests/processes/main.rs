@@ -8,6 +8,7 @@
 mod commands;
 mod demo;
 mod examples;
+mod failed_restore;
 mod founding;
 #[cfg(target_os = "linux")]
 mod hosts;
@@ -16,6 +17,7 @@ mod lock_holders;
 mod members_cli;
 mod partitions_cli;
 mod partitions_load;
+mod secrets;
 mod service;
 #[cfg(target_os = "linux")]
 mod signals;

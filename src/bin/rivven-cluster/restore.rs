@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rivven_cluster::config::{NodeFile, NodeFolder, OfflineError, RestoreOptions};
-use rivven_cluster::driver::SystemFolder;
 use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
+use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 
 use crate::output::Failure;
@@ -21,6 +21,9 @@ use crate::{file, join, values};
 ///
 /// The node becomes the only voter. The other members in the backup must never run again. The command shows what may be lost, and
 /// asks for confirmation.
+///
+/// After a restore has failed, a node without data does not start, because it would bootstrap an empty cluster. Repeat the restore,
+/// or use --abandon. A data directory that has data is never changed.
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the node. Its data directory must be empty or absent; a mount point or symlink works.
@@ -30,8 +33,8 @@ pub struct Options {
     #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]
     folder: Option<PathBuf>,
     /// File written by `backup`. `-` is standard input, and needs --yes.
-    #[arg(long, value_name = "FILE", requires_if("-", "yes"))]
-    from: PathBuf,
+    #[arg(long, value_name = "FILE", requires_if("-", "yes"), required_unless_present = "abandon")]
+    from: Option<PathBuf>,
     /// Directory with the cluster's ca.pem and ca.key [default: `authority` next to the configuration file].
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
@@ -42,11 +45,14 @@ pub struct Options {
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
     /// Accept the loss of writes made after the backup, and split brain if other members still run.
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "abandon")]
     r#unsafe: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
+    /// Discard a restore that has failed or was interrupted, so that the node can start without data.
+    #[arg(long, conflicts_with_all = ["from", "authority", "address", "metrics"])]
+    abandon: bool,
 }
 
 /// Condition for restoring a backup of a cluster that had other members.
@@ -56,15 +62,64 @@ const ONLY_IF_ALL_ARE_LOST: &str =
 pub fn restore(options: &Options) -> Result<(), Failure> {
     let config =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
-    let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", options.from.display()));
-    let open = || {
-        Backup::read(BufReader::new(options.input().map_err(|error| at(&error))?)).map_err(|error| at(&error))
-    };
+    let Some(from) = &options.from else { return abandon(&config) };
+    let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
+    // An error here is either reported by the restore itself, or says less than the error of the restore.
+    let keep_from_starting = || existing.as_ref().filter(|file| file.begin_restore().unwrap_or(false));
+    // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
+    if options.yes {
+        keep_from_starting();
+    }
+    match confirm_and_restore(options, from, &config, existing.as_ref()) {
+        Ok(Outcome::Restored) => Ok(()),
+        Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
+        Err(Failure(reason)) => Err(Failure(match keep_from_starting() {
+            Some(file) => {
+                let place = file.runnable.data_dir.display().to_string();
+                format!("{reason}\n{}", StorageError::Unfinished { place })
+            }
+            None => reason,
+        })),
+    }
+}
+
+fn abandon(config: &Path) -> Result<(), Failure> {
+    if !config.exists() {
+        return Err(Failure(format!(
+            "{} does not exist: name the node's file with --config; to abandon a restore into a new directory, delete that directory",
+            config.display()
+        )));
+    }
+    let file = NodeFile::read(config)?;
+    let data_dir = file.runnable.data_dir.display();
+    if file.abandon_restore()? {
+        println!(
+            "the restore is abandoned, and {data_dir} has no data. A node that starts there can bootstrap an empty cluster"
+        );
+    } else {
+        println!("{data_dir} contains no unfinished restore; nothing was changed");
+    }
+    Ok(())
+}
+
+enum Outcome {
+    Restored,
+    Declined,
+}
+
+fn confirm_and_restore(
+    options: &Options,
+    from: &Path,
+    config: &Path,
+    existing: Option<&NodeFile>,
+) -> Result<Outcome, Failure> {
+    let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
+    let open =
+        || Backup::read(BufReader::new(input(from).map_err(|error| at(&error))?)).map_err(|error| at(&error));
     let backup = open()?;
     backup.check_database()?;
     let owner = backup.owner().clone();
-    let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
-    let configured = existing.as_ref().filter(|_| !options.sets_node_up());
+    let configured = existing.filter(|_| !options.sets_node_up());
     match configured {
         Some(file) => file.check_backup(&backup).map_err(|error| at(&error))?,
         None if config.ends_with("node.yaml") => {}
@@ -74,11 +129,10 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
             return Err(Failure(format!("{}: {advice}", config.display())));
         }
     }
-    if let Some(data_dir) = existing.as_ref().map(|file| &file.runnable.data_dir).filter(|path| path.exists())
-    {
+    if let Some(data_dir) = existing.map(|file| &file.runnable.data_dir).filter(|path| path.exists()) {
         check_vacant(&SystemFolder::look(data_dir)?)?;
     }
-    if options.from.is_file() && options.from != Path::new("-") {
+    if from.is_file() && from != Path::new("-") {
         let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
         explain(&owner, &recovery, ONLY_IF_ALL_ARE_LOST)?;
         gaps.iter().for_each(|gap| println!("LOST: {gap}"));
@@ -87,11 +141,11 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
     }
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
-        return Err(Failure("nothing was changed".to_owned()));
+        return Ok(Outcome::Declined);
     }
     let restored = match configured {
         Some(file) => file.restore_backup(backup),
-        None => NodeFolder::open(config.parent().unwrap_or(&config))?.restore(backup, &options.of_folder()),
+        None => NodeFolder::open(config.parent().unwrap_or(config))?.restore(backup, &options.of_folder()),
     };
     let contents = restored.map_err(|error| {
         let is_of_file = matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
@@ -99,7 +153,7 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     })?;
     println!("node {} is restored up to index {}, as the only voter. {NEXT}", owner.node, contents.last);
     if configured.is_none() {
-        let address = NodeFile::read(&config)?.runnable.advertise_address;
+        let address = NodeFile::read(config)?.runnable.advertise_address;
         println!(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
             config.display()
@@ -110,18 +164,14 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
              up the whole node, empty the data directory and repeat this with --authority."
         );
     }
-    Ok(())
+    Ok(Outcome::Restored)
+}
+
+fn input(from: &Path) -> io::Result<Box<dyn Read>> {
+    Ok(if from == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(from)?) })
 }
 
 impl Options {
-    fn input(&self) -> io::Result<Box<dyn Read>> {
-        Ok(if self.from == Path::new("-") {
-            Box::new(io::stdin())
-        } else {
-            Box::new(File::open(&self.from)?)
-        })
-    }
-
     /// Returns whether an option asks for more than an existing configuration file provides.
     fn sets_node_up(&self) -> bool {
         self.authority.is_some() || self.address.is_some() || self.metrics.is_some()

@@ -1,7 +1,8 @@
 //! Backup files and restore directories, written so that an incomplete one is never mistaken for a complete one.
 //!
-//! A backup file is renamed into place only when it is durable. A directory contains a marker file for the whole
-//! duration of a restore:
+//! A backup file is renamed into place only when it is durable. A directory contains a marker file from the
+//! beginning of a restore until one succeeds. Without it, a node would take the directory of a failed restore for a new
+//! one, and bootstrap an empty cluster with the certificates of the real one.
 //!
 //! ```text
 //!   restore.begun      written first, removed last: no node starts here, and the next restore starts over
@@ -210,29 +211,62 @@ impl<R: Read> Backup<R> {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if the restore fails. The partial data is then removed. If that also fails, a marker file
-    /// remains, which prevents a node from starting in the directory.
+    /// [`BackupError`] if the restore fails. A directory that was not [vacant](check_vacant) is unchanged. In any other,
+    /// the partial data is removed, and a marker file prevents a node from starting until a restore succeeds.
     pub fn restore_to<F: Folder>(
         self,
         folder: &F,
         open: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
     ) -> Result<Contents, BackupError> {
-        self.check_database()?;
         check_vacant(folder)?;
-        begin(folder).map_err(|error| failed(folder, &error))?;
-        let restored = open(folder.share())
-            .map_err(BackupError::from)
-            .and_then(|mut storage| self.restore(&mut storage));
-        let ended = if restored.is_ok() { end(folder) } else { clear(folder).and_then(|()| end(folder)) };
-        let contents = restored?;
-        ended.map_err(|error| failed(folder, &error))?;
-        Ok(contents)
+        restart_restore(folder)?;
+        let restore = || {
+            self.check_database()?;
+            let contents = self.restore(&mut open(folder.share())?)?;
+            end(folder).map_err(|error| failed(folder, &error))?;
+            Ok(contents)
+        };
+        // This frees the space of the partial data. If it fails, too, the first error says more.
+        restore().inspect_err(|_| drop(begin(folder)))
     }
 }
 
-/// Marks the restored data in a directory as incomplete, so that the next restore replaces it.
+/// Prevents a node from starting in `folder` until a restore succeeds, unless it has a node's data. Returns whether it did.
+///
+/// Unrelated files make a restore fail, but would not keep a node from bootstrapping a cluster, so they do not count.
 #[cfg(feature = "config")]
-pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
+pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    if has_node_data(folder)? {
+        return Ok(false);
+    }
+    restart_restore(folder)?;
+    // The directory may be new, and the marker must survive a power loss with it.
+    folder.sync_name().map_err(|error| failed(folder, &error))?;
+    Ok(true)
+}
+
+/// Returns whether `folder` has a store, or one in quarantine, that is not part of an incomplete restore.
+#[cfg(feature = "config")]
+pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let is_data = |name: &String| is_of_store(name) || name.starts_with("quarantine");
+    Ok(!names.iter().any(|name| name == BEGUN) && names.iter().any(is_data))
+}
+
+/// Removes the data and the marker of an incomplete restore. Returns whether there was one.
+#[cfg(feature = "config")]
+pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    match check_restored(folder) {
+        Err(StorageError::Unfinished { .. }) => {
+            clear(folder).and_then(|()| end(folder)).map_err(|error| failed(folder, &error))?;
+            Ok(true)
+        }
+        checked => checked.map(|()| false),
+    }
+}
+
+/// Marks a directory as incompletely restored, and removes its store.
+pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
     begin(folder).map_err(|error| failed(folder, &error))
 }
 

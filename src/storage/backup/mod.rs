@@ -29,13 +29,11 @@ mod summary;
 
 pub use self::database::verify_database;
 pub use self::error::{BackupError, Gap, OnGap};
-#[cfg(feature = "config")]
-pub(crate) use self::files::abandon_restore;
-#[cfg(feature = "config")]
-pub(crate) use self::files::place_of;
 pub use self::files::{
     BackupFile, back_up_to, back_up_with_database, check_restored, check_vacant, write_file,
 };
+#[cfg(feature = "config")]
+pub(crate) use self::files::{abandon_restore, begin_restore, has_node_data, place_of, restart_restore};
 pub use self::format::BACKUP_FORMAT;
 pub use self::restore::Backup;
 pub use self::stopped::{back_up, back_up_with};

@@ -6,8 +6,10 @@ use std::path::Path;
 use super::owner;
 use crate::support::{entry, formed, node};
 use bytes::Bytes;
+use rivven_cluster::KeyValue;
+use rivven_cluster::config::{DataState, NodeFile, NodeFolder, NodeOptions};
 use rivven_cluster::driver::backup::{
-    BACKUP_FORMAT, Backup, BackupError, BackupFile, Contents, back_up, write_file,
+    BACKUP_FORMAT, Backup, BackupError, BackupFile, Contents, back_up, check_restored, write_file,
 };
 use rivven_cluster::driver::{
     ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, open_or_quarantine,
@@ -221,6 +223,45 @@ fn partial_restore_does_not_start_and_can_be_retried() {
     assert!(matches!(refused, StorageError::Unfinished { .. }), "{refused}");
     restore_in_place(&file, &to).unwrap();
     has_everything(&to);
+}
+
+#[test]
+fn failed_restore_does_not_start_and_can_be_retried() {
+    let places = tempfile::tempdir().unwrap();
+    let (from, to) = (places.path().join("from"), places.path().join("to"));
+    fill(&from);
+    let (file, _) = backed_up(&from);
+    let failed = restore_in_place(&file[..file.len() - 20], &to).unwrap_err();
+    assert!(matches!(failed, BackupError::Damaged(_)), "{failed}");
+    let open = |folder| SegmentStorage::open(folder, &owner(1), 7);
+    let refused = open_or_quarantine(&SystemFolder::claim(&to).unwrap(), open).map(|_| ()).unwrap_err();
+    assert!(matches!(refused, StorageError::Unfinished { .. }), "{refused}");
+    restore_in_place(&file, &to).unwrap();
+    has_everything(&to);
+}
+
+#[test]
+fn restore_to_a_full_disk_leaves_its_marker() {
+    let places = tempfile::tempdir().unwrap();
+    fill(&places.path().join("from"));
+    let (file, _) = backed_up(&places.path().join("from"));
+    let folder = SystemFolder::claim(&places.path().join("to")).unwrap();
+    let full = StorageError::Failed { place: "to".to_owned(), reason: "no space left".to_owned() };
+    Backup::open(&file[..], &owner(1)).unwrap().restore_to(&folder, |_| Err(full)).unwrap_err();
+    assert!(matches!(check_restored(&folder), Err(StorageError::Unfinished { .. })));
+}
+
+#[test]
+fn node_file_does_not_start_after_a_failed_restore_until_it_is_abandoned() {
+    let place = tempfile::tempdir().unwrap();
+    let (folder, cluster) = (NodeFolder::open(place.path().join("node")).unwrap(), owner(1).cluster);
+    folder.found(&cluster, &"127.0.0.1:9093".parse().unwrap(), &NodeOptions::default()).unwrap();
+    let file = NodeFile::read(&folder.file()).unwrap();
+    file.restore(KeyValue::default(), &place.path().join("missing")).unwrap_err();
+    assert!(matches!(file.data_state(&cluster), DataState::Unusable(_)));
+    assert!(file.abandon_restore().unwrap());
+    assert_eq!(file.data_state(&cluster), DataState::Empty);
+    assert!(!file.has_lost_its_data());
 }
 
 #[test]
