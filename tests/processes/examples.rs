@@ -166,7 +166,9 @@ fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
     assert_eq!(store(3, &["add", "cups", "3"]), Ok("5".to_owned()));
 
     let backup = root.join("backup").display().to_string();
-    let refused = stock(&["backup", "--config", &config(1), "--out", &backup]);
+    let data = format!("{}/data", directory(1));
+    let refused =
+        stock(&["backup", "--data-dir", &data, "--cluster", "prod", "--node", "1", "--out", &backup]);
     assert!(refused.is_err_and(|error| error.contains("keeps its state in a database")));
     store(1, &["backup", &backup]).expect("a backup");
     start(&mut nodes, 1);

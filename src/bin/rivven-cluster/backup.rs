@@ -2,26 +2,36 @@
 
 use std::io::{self, BufWriter, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rivven_cluster::config::{ClientFile, NodeFile};
-use rivven_cluster::driver::backup::{BackupError, BackupFile, OnGap, Report, back_up_with};
+use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
+use tokio::io::AsyncWrite;
+use tokio::time::timeout;
 
 use crate::offline::{DataDirOptions, open};
 use crate::output::Failure;
+use crate::recover::named;
 use crate::{file, values};
+
+/// Maximum time to wait for a quorum before a stopped node is saved instead. It covers the election after that node's crash.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Back up a running cluster, or a stopped node, to one file.
 ///
-/// If the node of the configuration file is running or has no data on this host, or with --addresses or --operator, the backup is
-/// taken over the network. It then has all partitions, and every write that was acknowledged before it began. This needs an operator
-/// certificate.
+/// Whenever a quorum answers, the backup is taken over the network. It then has all partitions, and every write that was
+/// acknowledged before it began. This needs an operator certificate.
 ///
-/// The backup of a stopped node has the cluster state up to the end of that node's log, and only that node's partition replicas.
-/// The data directory is not changed.
+/// If the node of the configuration file is stopped, and no quorum answers within 5 s or accepts the certificate, its data directory
+/// is saved instead, with a warning and exit code 0. That backup has the cluster state up to the end of the node's log, and only the
+/// node's partition replicas. The data directory is not changed.
+///
+/// With --addresses or --operator, the command uses only the network. With --data-dir, it uses only that directory.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
@@ -52,26 +62,25 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
             "standard output is a terminal: redirect it, and run `kubectl exec` without -t".to_owned(),
         ));
     }
-    let on_gap = if options.accept_gaps { OnGap::Continue } else { OnGap::Fail };
-    let is_online = options.is_online()?;
-    let report =
-        if is_online { options.of_cluster(out, on_gap).await? } else { options.of_node(out, on_gap)? };
-    let Report { contents, gaps, deleted_topics, .. } = report;
-    gaps.iter().for_each(|gap| eprintln!("MISSING: {gap}"));
-    deleted_topics
-        .iter()
-        .for_each(|topic| eprintln!("topic {topic:?} was deleted during the backup, and is not in it"));
-    let (owner, last, count, bytes) =
-        (contents.owner, contents.last, contents.partitions, contents.record_bytes);
-    let (node, cluster) = (owner.node, owner.cluster);
-    let summary = if is_online {
-        format!(
-            "saved cluster {cluster} from node {node}, up to index {last}; {count} partitions with {bytes} bytes of records"
-        )
-    } else {
-        format!(
-            "saved node {node} of cluster {cluster}, up to index {last}; {count} replicas with {bytes} bytes of records"
-        )
+    let (source, report) = options.save(out).await?;
+    for gap in &report.gaps {
+        eprintln!("MISSING: {gap}");
+    }
+    for topic in &report.deleted_topics {
+        eprintln!("topic {topic:?} was deleted during the backup, and is not in it");
+    }
+    let Contents { owner, last, partitions, record_bytes } = &report.contents;
+    let (node, cluster) = (owner.node, &owner.cluster);
+    let summary = match source {
+        Source::Cluster => format!(
+            "saved cluster {cluster} from node {node}, up to index {last}; {partitions} partitions with {record_bytes} bytes of records"
+        ),
+        Source::StoppedNode => {
+            warn_of_missing_writes(&report);
+            format!(
+                "saved node {node} of cluster {cluster}, up to index {last}; {partitions} replicas with {record_bytes} bytes of records"
+            )
+        }
     };
     if out.is_some() {
         println!("{summary}")
@@ -81,39 +90,115 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+fn warn_of_missing_writes(report: &Report) {
+    let (node, last) = (report.contents.owner.node, report.contents.last);
+    eprintln!(
+        "warning: this backup has only the data of the stopped node {node}. It lacks any command that the cluster has acknowledged \
+         after index {last}, and any record that the node's replicas have not received"
+    );
+    if !report.partitions_elsewhere.is_empty() {
+        let partitions = named(&report.partitions_elsewhere);
+        eprintln!("warning: it lacks all records of {partitions}, of which node {node} has no replica");
+    }
+}
+
+/// Where a backup was taken from.
+enum Source {
+    Cluster,
+    StoppedNode,
+}
+
+/// The reason why a backup over the network has failed.
+enum OnlineFailure {
+    /// The cluster cannot be reached, or refuses. The output is still empty.
+    Unavailable(Failure),
+    /// The backup itself has failed.
+    Failed(Failure),
+}
+
+impl From<OnlineFailure> for Failure {
+    fn from(failure: OnlineFailure) -> Failure {
+        let (OnlineFailure::Unavailable(failure) | OnlineFailure::Failed(failure)) = failure;
+        failure
+    }
+}
+
 impl Options {
-    fn is_online(&self) -> Result<bool, Failure> {
-        if !self.addresses.is_empty() || self.operator.is_some() {
-            return Ok(true);
+    async fn save(&self, out: Option<&Path>) -> Result<(Source, Report), Failure> {
+        let Some(config) = self.place.config() else { return Ok((Source::StoppedNode, self.of_node(out)?)) };
+        if let Some(node) = self.stopped_node(config)? {
+            match self.of_cluster_without(&node, out).await {
+                Ok(report) => return Ok((Source::Cluster, report)),
+                Err(OnlineFailure::Failed(failure)) => return Err(failure),
+                Err(OnlineFailure::Unavailable(reason)) if is_stopped(&node) => {
+                    eprintln!("warning: cannot back up the cluster over the network: {reason}");
+                    return Ok((Source::StoppedNode, self.of_node(out)?));
+                }
+                // The node has started meanwhile.
+                Err(OnlineFailure::Unavailable(_)) => {}
+            }
         }
-        let Some(config) = self.place.config() else { return Ok(false) };
-        if ClientFile::is_at(config) {
-            return Ok(true);
-        }
-        let data_dir = NodeFile::read(config)?.runnable.data_dir;
-        Ok(!data_dir.exists() || matches!(SystemFolder::look(&data_dir), Err(StorageError::InUse { .. })))
+        Ok((Source::Cluster, self.of_cluster(&self.client(&self.addresses)?, out).await?))
     }
 
-    async fn of_cluster(&self, out: Option<&Path>, on_gap: OnGap) -> Result<Report, Failure> {
-        let client = self.client()?;
-        let report = match out {
-            Some(path) => client.back_up_to_file(path, on_gap).await,
-            None => client.back_up(&mut tokio::io::stdout(), on_gap).await,
+    /// Returns the node whose data directory may be saved if the cluster is unavailable.
+    fn stopped_node(&self, config: &Path) -> Result<Option<NodeFile>, Failure> {
+        if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config) {
+            return Ok(None);
+        }
+        Ok(Some(NodeFile::read(config)?).filter(is_stopped))
+    }
+
+    /// Backs up the cluster of a stopped node, if its other members have a quorum.
+    async fn of_cluster_without(&self, node: &NodeFile, out: Option<&Path>) -> Result<Report, OnlineFailure> {
+        let unavailable = |reason: String| OnlineFailure::Unavailable(Failure(reason));
+        let mut others = node.addresses();
+        others.retain(|address| *address != node.runnable.advertise_address);
+        if others.is_empty() {
+            return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
+        }
+        let client = self.client(&others).map_err(OnlineFailure::Unavailable)?;
+        let patience = QUORUM_TIMEOUT.min(self.timeout);
+        // This read is linearizable, so only a leader with a quorum answers it.
+        let reason = match timeout(patience, client.metadata()).await {
+            Ok(Ok(_)) => return self.of_cluster(&client, out).await,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no quorum answers within {} s", patience.as_secs()),
         };
         client.close();
-        report.map_err(|error| {
-            if let OnlineBackupError::Backup(error) = error { self.explain(error) } else { error.into() }
-        })
+        Err(unavailable(reason))
     }
 
-    fn client(&self) -> Result<Client, Failure> {
+    async fn of_cluster(&self, client: &Client, out: Option<&Path>) -> Result<Report, OnlineFailure> {
+        let mut stream = Stream { out: tokio::io::stdout(), has_begun: false };
+        let report = match out {
+            Some(path) => client.back_up_to_file(path, self.on_gap()).await,
+            None => client.back_up(&mut stream, self.on_gap()).await,
+        };
+        client.close();
+        match report {
+            Ok(report) => Ok(report),
+            Err(OnlineBackupError::Client(error)) if !stream.has_begun => {
+                Err(OnlineFailure::Unavailable(error.into()))
+            }
+            Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Failed(self.explain(error))),
+            Err(error) => Err(OnlineFailure::Failed(error.into())),
+        }
+    }
+
+    fn on_gap(&self) -> OnGap {
+        if self.accept_gaps { OnGap::Continue } else { OnGap::Fail }
+    }
+
+    /// Opens a client for the `members`, or for those of the configuration file if there are none.
+    fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
         let config = self.place.config().unwrap_or(Path::new(file::DEFAULT));
         let holder = self.operator.clone().unwrap_or_else(|| config.with_file_name("operator"));
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
         {
             let ClientFile { addresses, credentials, .. } = ClientFile::read(path)?;
-            let addresses = if self.addresses.is_empty() { addresses } else { self.addresses.clone() };
+            let addresses = if members.is_empty() { addresses } else { members.to_vec() };
             return Ok(Client::open(
                 &Environment::for_client()?,
                 &credentials,
@@ -123,19 +208,18 @@ impl Options {
         let (certificate, key) = (holder.with_added_extension("pem"), holder.with_added_extension("key"));
         if !certificate.exists() {
             return Err(Failure(format!(
-                "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator, or \
-                 stop the node to back up its data directory",
+                "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator",
                 certificate.display()
             )));
         }
-        let (files, mut addresses) = if self.addresses.is_empty() || config.exists() {
+        let (files, mut addresses) = if members.is_empty() || config.exists() {
             let node = NodeFile::read(config)?;
             (file::files_of(&holder, &node.runnable.tls), node.addresses())
         } else {
             (CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key }, Vec::new())
         };
-        if !self.addresses.is_empty() {
-            addresses.clone_from(&self.addresses);
+        if !members.is_empty() {
+            addresses = members.to_vec();
         }
         Ok(Client::open(
             &Environment::for_client()?,
@@ -144,7 +228,8 @@ impl Options {
         )?)
     }
 
-    fn of_node(&self, out: Option<&Path>, on_gap: OnGap) -> Result<Report, Failure> {
+    fn of_node(&self, out: Option<&Path>) -> Result<Report, Failure> {
+        let on_gap = self.on_gap();
         let (path, owner) = self.place.find()?;
         let mut storage = open(&path, &owner)?;
         let written = match out {
@@ -160,5 +245,32 @@ impl Options {
     fn explain(&self, error: BackupError) -> Failure {
         let is_of_file = matches!(error, BackupError::Io(_));
         if is_of_file { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
+    }
+}
+
+/// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.
+fn is_stopped(node: &NodeFile) -> bool {
+    let data_dir = &node.runnable.data_dir;
+    data_dir.exists() && !matches!(SystemFolder::look(data_dir), Err(StorageError::InUse { .. }))
+}
+
+/// The standard output. Once a backup has begun on it, no other can take its place.
+struct Stream {
+    out: tokio::io::Stdout,
+    has_begun: bool,
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.has_begun = true;
+        Pin::new(&mut self.out).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.out).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.out).poll_shutdown(cx)
     }
 }

@@ -66,7 +66,7 @@ pub const NEXT: &str = "Start it, add nodes with new IDs and empty data director
 const NAMED_MAX: usize = 20;
 
 /// Lists partitions, up to [`NAMED_MAX`].
-fn named(partitions: &[(String, u32)]) -> String {
+pub fn named(partitions: &[(String, u32)]) -> String {
     let first = partitions.iter().take(NAMED_MAX).map(|(topic, number)| format!("{topic}/{number}"));
     let named = first.collect::<Vec<_>>().join(", ");
     match partitions.len().checked_sub(NAMED_MAX) {

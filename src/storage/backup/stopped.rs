@@ -8,7 +8,7 @@ use super::error::{BackupError, Gap, OnGap};
 use super::format::{BackupFrame, Format, Head, Writer};
 use super::summary::{Contents, Report};
 use crate::application::state_machine::StateMachine;
-use crate::base::id::PartitionId;
+use crate::base::id::{NodeId, PartitionId};
 use crate::node::{Durable, StartError};
 use crate::partition::log::{Change, Logs, What};
 use crate::partition::metadata::Metadata;
@@ -50,7 +50,7 @@ pub fn back_up_with(
     }
     durable.check(owner.node)?;
     let replica = database::open(&durable, machine)?;
-    // It only supplies the names of topics.
+    // It only supplies the report.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
@@ -71,7 +71,13 @@ pub fn back_up_with(
     }
     writer.end()?;
     let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };
-    Ok(Report { contents, gaps, deleted_topics: Vec::new() })
+    let partitions_elsewhere = partitions_elsewhere(&metadata, owner.node);
+    Ok(Report { contents, gaps, deleted_topics: Vec::new(), partitions_elsewhere })
+}
+
+fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)> {
+    let elsewhere = metadata.all_partitions().filter(|(_, partition)| !partition.replicas.contains(&node));
+    elsewhere.filter_map(|(id, _)| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number))).collect()
 }
 
 fn write_logs(

@@ -27,4 +27,6 @@ pub struct Report {
     pub gaps: Vec<Gap>,
     /// Names of the topics that were deleted while the backup was taken. A restored cluster does not have them.
     pub deleted_topics: Vec<String>,
+    /// Topic and number of each partition of which a stopped node has no replica. The backup has none of their records.
+    pub partitions_elsewhere: Vec<(String, u32)>,
 }

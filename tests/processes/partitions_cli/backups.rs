@@ -130,6 +130,40 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(3));
 }
 
+#[test]
+fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning() {
+    let mut nodes = Nodes::start(PARTITIONING);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    nodes.shown(
+        &["topic", "create", "orders", "--partitions", "3", "--replicas", "2", "--min-in-sync", "1"],
+        1,
+    );
+    nodes.kill(1);
+    nodes.shown(&["kv", "put", "tea", "black"], 2);
+    let (config, directory) = (nodes.config(1), nodes.folder.path().to_owned());
+    let back_up = |timeout: &str| {
+        let output = rivven(&["backup", "--config", &config, "--out", "-", "--timeout", timeout]);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stderr)
+    };
+    let assert_is_local = |told: &str, reason: &str| {
+        let is_warned = told.contains("only the data of the stopped node 1") && told.contains(reason);
+        assert!(is_warned && told.contains("saved node 1"), "{told}");
+    };
+    let told = back_up("30s");
+    assert!(told.contains("saved cluster prod") && told.contains("3 partitions"), "{told}");
+
+    for ending in ["pem", "key"] {
+        let operator = directory.join(format!("operator.{ending}"));
+        fs::copy(directory.join(format!("client.{ending}")), operator).expect("it is ours");
+    }
+    assert_is_local(&back_up("30s"), "use an operator's certificate");
+    nodes.kill(2);
+    assert_is_local(&back_up("1s"), "cannot back up the cluster over the network");
+    fs::remove_file(directory.join("operator.pem")).expect("it is ours");
+    assert_is_local(&back_up("30s"), "operator.pem does not exist");
+}
+
 /// A new node is ready before it has raised the feature level that tokens need.
 #[test]
 fn token_is_created_as_soon_as_a_new_cluster_is_ready() {

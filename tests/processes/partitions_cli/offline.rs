@@ -1,6 +1,7 @@
 //! The data folder of a stopped node by the command line: inspected, verified, damaged, backed up and restored.
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+use std::process::Output;
 
 use serde_json::Value;
 
@@ -11,6 +12,12 @@ use crate::support::{Nodes, rivven, text};
 impl Nodes {
     pub fn data(&self, node: u64) -> PathBuf {
         self.folder.path().join(format!("data-{node}"))
+    }
+
+    /// Backs up the data directory of a stopped node, even if its cluster has a quorum.
+    pub fn back_up_data(&self, node: u64, out: &str) -> Output {
+        let (data, node) = (self.data(node).display().to_string(), node.to_string());
+        rivven(&["backup", "--data-dir", &data, "--cluster", "prod", "--node", &node, "--out", out])
     }
 
     fn offline(&self, command: &str, node: u64, more: &[&str]) -> (bool, String, String) {
@@ -73,10 +80,10 @@ fn stopped_node_can_be_inspected_and_restored_from_a_backup_after_total_loss() {
     damage_is_named(&nodes);
 
     let file = nodes.folder.path().join("node-1.backup").display().to_string();
-    let (done, told, why) = nodes.offline("backup", 1, &["--out", &file]);
-    assert!(done && told.contains("2 replicas"), "{told}{why}");
-    let (done, _, why) = nodes.offline("backup", 1, &["--out", &file]);
-    assert!(!done && why.contains("exists"), "{why}");
+    let told = succeeded(&nodes.back_up_data(1, &file));
+    assert!(told.contains("2 replicas"), "{told}");
+    let why = text(&nodes.back_up_data(1, &file).stderr);
+    assert!(why.contains("exists"), "{why}");
     let (done, _, why) = nodes.offline("restore", 1, &["--from", &file, "--unsafe", "--yes"]);
     assert!(!done && why.contains("is not empty"), "{why}");
     nodes.kill(2);

@@ -102,7 +102,7 @@ fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {
     }
     nodes.stop(2);
     let file = nodes.folder.path().join("node-2.backup").display().to_string();
-    nodes.shown(&["backup", "--out", &file], 2);
+    succeeded(&nodes.back_up_data(2, &file));
     nodes.kill(1);
     nodes.kill(3);
     // The backup is restored twice. The second time, the node must not mistake the processes of the first time for

@@ -149,7 +149,7 @@ impl Client {
         output.writer.end()?;
         output.flush().await?;
         let contents = Contents { owner, last, partitions, record_bytes: output.writer.record_bytes };
-        Ok(Report { contents, gaps, deleted_topics })
+        Ok(Report { contents, gaps, deleted_topics, partitions_elsewhere: Vec::new() })
     }
 }
 
