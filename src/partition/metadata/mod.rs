@@ -85,7 +85,7 @@ pub const PARTITIONS_ACCEPTED: usize = 300_000;
 /// Feature level of empty metadata, before any command has raised it.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// Highest feature level that this version of the library supports.
-pub const FEATURE_LEVEL: u16 = 5;
+pub const FEATURE_LEVEL: u16 = 6;
 
 /// A change made by a command, for components that watch the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -356,6 +356,22 @@ impl Metadata {
     /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = PartitionId> {
         self.of_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
+    }
+
+    /// Iterates over the partitions that lose their last complete copy with `node`, by topic name and number.
+    ///
+    /// A copy is complete if it is in sync or eligible. Only copies on nodes for which `stays` is `true` count as others.
+    pub fn partitions_lost_with(
+        &self,
+        node: NodeId,
+        stays: impl Fn(NodeId) -> bool,
+    ) -> impl Iterator<Item = (&str, u32)> {
+        self.partitions_of(node).filter_map(move |id| {
+            let (record, topic) = (self.partition(id)?, self.topic(id.topic)?);
+            let complete = || record.in_sync.iter().chain(&record.eligible).copied();
+            let is_lost = complete().any(|it| it == node) && !complete().any(|it| it != node && stays(it));
+            is_lost.then_some((topic.spec.name.as_str(), id.number))
+        })
     }
 
     /// Does the same as [`partitions_of`](Metadata::partitions_of), but begins after `after`.
