@@ -5,24 +5,52 @@ use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeId, Offset};
 
 impl Replica {
+    /// Makes this replica a follower of the leader in its view, or lets it continue.
+    pub(super) fn follow(&mut self, leader: NodeId) {
+        let record = &self.view.partition;
+        let epoch = record.leader_epoch;
+        if matches!(self.role, Role::Follower { epoch: followed, .. } if followed == epoch) {
+            return;
+        }
+        // An unclean election leaves no other replica in sync or eligible.
+        let shares_history = record.in_sync.contains(&self.own) || record.eligible.contains(&self.own);
+        self.step_down();
+        self.role = Role::Follower { leader, epoch, shares_history };
+    }
+
+    /// Returns whether this is a follower whose leader may have other records than those that it has deleted.
+    pub(super) fn may_have_other_history(&self) -> bool {
+        matches!(self.role, Role::Follower { shares_history: false, .. })
+    }
+
+    fn note_shared_history(&mut self) {
+        if let Role::Follower { shares_history, .. } = &mut self.role {
+            *shares_history = true;
+        }
+    }
+
     /// Returns the leader and the next fetch to send to it.
     ///
     /// Returns `None` if this replica is not a follower. It also does so while part of the log is not yet durable,
     /// because a fetch may report only durable records.
     #[must_use]
     pub fn fetch(&self) -> Option<(NodeId, Fetch)> {
-        let Role::Follower { leader, epoch } = self.role else { return None };
+        let Role::Follower { leader, epoch, .. } = self.role else { return None };
         self.log.is_durable().then(|| (leader, self.next_fetch(epoch)))
     }
 
     /// Returns the leader, and the fetch that its next response must answer. The log need not be durable.
     pub(crate) fn awaited(&self) -> Option<(NodeId, Fetch)> {
-        let Role::Follower { leader, epoch } = self.role else { return None };
+        let Role::Follower { leader, epoch, .. } = self.role else { return None };
         Some((leader, self.next_fetch(epoch)))
     }
 
     fn next_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let (at, last_epoch) = (self.log.end, self.epochs.of_last_record(self.log.end));
+        if last_epoch.is_none() && at > Offset::default() && self.may_have_other_history() {
+            // The leader would count the records before `at` as copied, and could not compare them.
+            return self.fetch_of_start(leader_epoch);
+        }
         let knows = (self.high_watermark, self.log.start);
         Fetch { session: self.session, leader_epoch, at, last_epoch, knows }
     }
@@ -32,16 +60,20 @@ impl Replica {
     /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
     /// records, and counts no progress.
     pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
-        let Role::Follower { leader, epoch } = self.role else { return None };
+        let Role::Follower { leader, epoch, .. } = self.role else { return None };
+        Some((leader, self.fetch_of_start(epoch)))
+    }
+
+    fn fetch_of_start(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let (at, knows) = (Offset::new(u64::MAX), Default::default());
-        Some((leader, Fetch { session: self.session, leader_epoch: epoch, at, last_epoch: None, knows }))
+        Fetch { session: self.session, leader_epoch, at, last_epoch: None, knows }
     }
 
     /// Handles the answer to [`start_query`](Replica::start_query): deletes what the leader no longer keeps.
     ///
     /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
     pub(crate) fn handle_leader_start(&mut self, start: Offset) {
-        if start >= self.log.end && start > self.high_watermark {
+        if start >= self.log.end && (start > self.high_watermark || self.may_have_other_history()) {
             self.restart(start);
         } else {
             self.trim(start);
@@ -68,6 +100,7 @@ impl Replica {
     }
 
     fn append_all(&mut self, records: Vec<Batch>, high_watermark: Offset, start: Offset) {
+        self.note_shared_history();
         for batch in records {
             if !self.follows(&batch) {
                 self.stats.answers_malformed += 1;
@@ -119,6 +152,10 @@ impl Replica {
 
     /// Starts an empty log, since the leader has nothing to compare this one with (KAFKA-9491).
     fn restart(&mut self, start: Offset) {
+        self.note_shared_history();
+        if (self.log.start, self.log.end) == (start, start) {
+            return;
+        }
         self.stats.restarted += 1;
         self.epochs.clear();
         (self.log.start, self.log.end, self.log.durable) = (start, start, start);

@@ -33,6 +33,10 @@
 //! * *A follower reports only what it has synced to disk.* A crash that preserves the disk thus loses no committed
 //!   record. A node that loses its disk gets a new session, which distinguishes its fetches from earlier ones.
 //!
+//! An empty log has no epoch to compare, so its end proves nothing: after an unclean election, the leader may have other
+//! records below it than those that the follower has deleted. Unless such a follower is known to be complete, it asks
+//! where the leader's log starts, and copies it from there.
+//!
 //! While the ISR is smaller than `min_in_sync`, nothing is committed. A replica that drops out of the ISR during that
 //! time therefore remains eligible for election (KIP-966).
 //!
@@ -224,6 +228,8 @@ enum Role {
     Follower {
         leader: NodeId,
         epoch: LeaderEpoch,
+        /// Whether the records that this log has deleted are known to be those that the leader had at the same offsets.
+        shares_history: bool,
     },
     /// There is no leader, or this process no longer takes part.
     Idle,
@@ -293,7 +299,6 @@ impl Replica {
 
     fn take_role(&mut self, now: Instant, is_record_new: bool) {
         let record = &self.view.partition;
-        let epoch = record.leader_epoch;
         if self.view.session(self.own) != Some(self.session) {
             // Another process has registered as this node. Or the view is older than this session, and the replica may
             // have been added since.
@@ -306,10 +311,7 @@ impl Replica {
         } else {
             match record.leader {
                 Some(leader) if leader == self.own => self.lead(now, is_record_new),
-                Some(leader) => {
-                    self.step_down();
-                    self.role = Role::Follower { leader, epoch };
-                }
+                Some(leader) => self.follow(leader),
                 None => self.step_down(),
             }
         }
@@ -354,9 +356,12 @@ impl Replica {
     }
 
     /// Deletes the committed and durable records before `start`, and returns the new start offset.
+    ///
+    /// A follower outside the ISR does not empty its log before it has compared it with that of a new leader.
     pub fn trim(&mut self, start: Offset) -> Offset {
         let start = start.min(self.high_watermark).min(self.log.durable);
-        if start > self.log.start {
+        let is_needed = start == self.log.end && self.may_have_other_history();
+        if start > self.log.start && !is_needed {
             self.log.start = start;
             self.epochs.trim(start);
             self.effects.push_back(Effect::Trim(start));

@@ -585,3 +585,53 @@ fn uncleanly_elected_leader_recovers_alone() {
     world.run(Command::AlterPartition(proposal.clone()));
     assert!(!world.view().partition.is_recovering);
 }
+
+/// Returns node 1 with ten committed records of epoch 1, before it learns that node 2 has won an unclean election.
+fn before_unclean_election() -> (World, Replica) {
+    let mut world = World::new();
+    let mut replica = world.replica(1, &[1; 10]);
+    for node in [2, 3] {
+        replica.serve(at(1), id(node), world.fetch(node, 1, 10, Some(1)));
+    }
+    effects(&mut replica);
+    [2, 3, 1].into_iter().for_each(|node| world.fence(node));
+    world.register(2, 2, 1);
+    let (partition, epoch) = (world.partition, world.view().partition.epoch);
+    world.run(Command::ElectLeader { partition, epoch, election: Election::Unclean(id(2)) });
+    (world, replica)
+}
+
+/// Returns the answer of the new leader, which has written these records itself, to the next fetch of node 1.
+fn answer_of_unclean_leader(world: &World, follower: &Replica, records: u64) -> Fetched {
+    let mut leader = world.replica(2, &[]);
+    let [recovered] = &proposals(&mut leader)[..] else { panic!("one proposal") };
+    let mut metadata = world.metadata.clone();
+    metadata.apply(world.index.next(), &Command::AlterPartition(recovered.clone())).0.unwrap();
+    leader.observe(at(2), View::of(&metadata, world.partition, &[1, 2, 3].map(id)).unwrap());
+    (0..records).for_each(|request| produce(&mut leader, request, Acks::Leader));
+    sync(&mut leader);
+    assert_eq!(leader.log().end, offset(records));
+    leader.serve(at(3), id(1), follower.fetch().unwrap().1)
+}
+
+#[test]
+fn emptied_log_copies_all_records_of_an_uncleanly_elected_leader() {
+    for records in [3, 10, 20] {
+        let (world, mut follower) = before_unclean_election();
+        assert_eq!(follower.trim(offset(10)), offset(10));
+        sync(&mut follower);
+        follower.observe(at(2), world.view());
+        let answer = answer_of_unclean_leader(&world, &follower, records);
+        follower.fetched(&answer, Vec::new());
+        sync(&mut follower);
+        assert_eq!(follower.fetch().unwrap().1.at, offset(0), "the leader has {records} records");
+    }
+}
+
+#[test]
+fn follower_keeps_a_record_to_compare_with_an_uncleanly_elected_leader() {
+    let (world, mut follower) = before_unclean_election();
+    follower.observe(at(2), world.view());
+    assert_eq!(follower.trim(offset(10)), offset(0));
+    assert_eq!(follower.trim(offset(9)), offset(9));
+}

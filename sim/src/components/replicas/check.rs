@@ -1,6 +1,7 @@
 //! What must hold after every step (the invariants of Kafka's replication, KIP-101, KIP-966).
 
 use rivven_cluster::id::NodeId;
+use rivven_cluster::partition::replica::Replica;
 
 use super::marks::Mark;
 use super::step::host_of;
@@ -12,6 +13,14 @@ impl World {
         let log = &self.hosts[host].log;
         assert!(end <= log.end(), "what is committed is in the log");
         self.check_fetches(host);
+        if self.hosts[host]
+            .replica
+            .as_ref()
+            .and_then(Replica::leads)
+            .is_some_and(|epoch| epoch < self.baseline)
+        {
+            return;
+        }
         for offset in log.start..end {
             let Some(record) = log.at(offset) else { continue };
             let known = *self.committed.entry(offset).or_insert_with(|| {
@@ -34,6 +43,9 @@ impl World {
             assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
             for offset in host.log.start..replica.high_watermark().value() {
                 let (has, committed) = (host.log.at(offset), self.committed.get(&offset).copied());
+                if has.is_some_and(|(epoch, _)| epoch < self.baseline) {
+                    continue;
+                }
                 assert_eq!(has, committed, "node {} says that offset {offset} is committed", host.node);
             }
         }
@@ -83,7 +95,12 @@ impl World {
 
     fn check_candidate(&self, node: NodeId) {
         let disk = &self.hosts[host_of(node)].synced;
-        assert!(disk.start <= self.trimmed, "node {node} lacks records that were not trimmed");
+        for (offset, record) in self.committed.range(..disk.start) {
+            assert!(
+                self.deleted.contains(record),
+                "node {node} lacks offset {offset}, which was not deleted"
+            );
+        }
         for (offset, record) in self.committed.range(disk.start..) {
             let record_here = disk.at(*offset);
             assert!(

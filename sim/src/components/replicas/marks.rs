@@ -19,6 +19,7 @@ marks! {
     Reassigned "reassignments",
     Cancelled "reassignments cancelled",
     ElectedEligible "elections of an eligible replica outside the ISR",
+    ElectedUnclean "unclean elections",
     Leaderless "times without a leader",
     ViewsSkipped "metadata versions skipped",
     Trimmed "logs trimmed",

@@ -9,6 +9,9 @@
 //! election has all of them on its disk, and an epoch has at most one leader. A run loses no more disks than the topic
 //! promises to survive, which is `min_in_sync - 1`. After the faults end, all replicas must have all records within a
 //! bounded number of rounds.
+//!
+//! In one run of four, the operator also forces unclean elections. Each gives up the records that were committed before it,
+//! and the invariants apply again to all that its leader and the later ones commit.
 
 mod check;
 mod heal;

@@ -26,6 +26,7 @@ impl World {
     pub(super) fn step(&mut self) {
         let host = below(&mut self.draws, self.hosts.len());
         match self.draws.below(100) {
+            0..=10 if self.elects_uncleanly && self.record().leader.is_none() => self.elect_uncleanly(host),
             0..=10 => self.produce_somewhere(host),
             11..=34 => self.fetch(host),
             35..=64 => self.deliver_one(),
@@ -285,6 +286,19 @@ impl World {
         let _ = self.commit_metadata(Command::ElectLeader { partition, epoch, election });
     }
 
+    /// Makes a host the leader of a partition without one, if it is active and has a replica.
+    fn elect_uncleanly(&mut self, host: usize) {
+        let (partition, epoch) = (self.partition, self.record().epoch);
+        let election = Election::Unclean(self.hosts[host].node);
+        if self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok() {
+            self.marks.add(Mark::ElectedUnclean, 1);
+            self.baseline = self.record().leader_epoch;
+            self.gave_up_copies = true;
+            self.committed.clear();
+            self.acknowledged.clear();
+        }
+    }
+
     fn move_partition(&mut self) {
         let (partition, epoch, moves) =
             (self.partition, self.record().epoch, self.record().reassignment.is_some());
@@ -340,14 +354,17 @@ impl World {
         let Some(replica) = &self.hosts[host].replica else { return };
         if self.draws.chance(1, 4) {
             let end = replica.high_watermark().value();
-            let start = self.draws.below(end + 1);
+            // A queue is trimmed up to its end.
+            let start = if self.draws.chance(1, 3) { end } else { self.draws.below(end + 1) };
             self.trim_to(host, start);
         }
     }
 
     pub(super) fn trim_to(&mut self, host: usize, start: u64) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
-        replica.trim(Offset::new(start));
+        let start = replica.trim(Offset::new(start)).value();
+        let log = &self.hosts[host].log;
+        self.deleted.extend((log.start..start).filter_map(|offset| log.at(offset)));
         self.settle(host);
     }
 }

@@ -1,6 +1,6 @@
 //! The simulated cluster: the metadata, the nodes, and the messages in flight.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use core::time::Duration;
@@ -68,11 +68,15 @@ pub(super) struct World {
     /// Leader of each epoch.
     pub(super) leaders: BTreeMap<LeaderEpoch, NodeId>,
     pub(super) asked: BTreeMap<RequestId, PendingProduce>,
-    /// Whether a reassignment was cancelled while too few replicas were in sync. That discards complete replicas, so
-    /// fewer disks may be lost than the topic promises.
+    /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
+    /// discard complete replicas, so fewer disks may be lost than the topic promises.
     pub(super) gave_up_copies: bool,
-    /// Highest offset to which any log was trimmed.
-    pub(super) trimmed: u64,
+    /// Records that retention has deleted from any log.
+    pub(super) deleted: BTreeSet<Record>,
+    /// Whether the operator forces unclean elections.
+    pub(super) elects_uncleanly: bool,
+    /// Leader epoch of the last unclean election. Nothing is promised of what earlier leaders commit.
+    pub(super) baseline: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
     pub(super) acknowledged: BTreeMap<u64, u64>,
     /// Number of disks that may still be lost.
@@ -99,7 +103,13 @@ impl World {
         let min_in_sync = u16::try_from(draws.between(1, 4)).expect("a few");
         let losses_left = draws.below(u64::from(min_in_sync));
         let is_steady = draws.chance(1, 2);
-        World { is_steady, trace: seed, ..World::of(NODES, draws, min_in_sync, losses_left) }
+        let elects_uncleanly = draws.chance(1, 4);
+        World {
+            is_steady,
+            elects_uncleanly,
+            trace: seed,
+            ..World::of(NODES, draws, min_in_sync, losses_left)
+        }
     }
 
     /// Creates a cluster in which nothing happens at random. Two replicas must be in sync, and messages carry a few
@@ -130,7 +140,9 @@ impl World {
             leaders: BTreeMap::new(),
             asked: BTreeMap::new(),
             gave_up_copies: false,
-            trimmed: 0,
+            deleted: BTreeSet::new(),
+            elects_uncleanly: false,
+            baseline: LeaderEpoch::default(),
             acknowledged: BTreeMap::new(),
             losses_left,
             min_in_sync_least: u16::try_from(losses_left).expect("a few") + 1,
@@ -230,7 +242,6 @@ impl World {
                 }
                 Effect::Trim(start) => {
                     self.marks.add(Mark::Trimmed, 1);
-                    self.trimmed = self.trimmed.max(start.value());
                     node.log.trim(start.value());
                     node.is_dirty = true;
                 }
@@ -263,7 +274,9 @@ impl World {
                         offset < disk.start || stored == Some(value),
                         "what is acknowledged is on the disk"
                     );
-                    if asked.acks == Acks::All {
+                    let written = self.hosts[asked.host].log.at(offset);
+                    let is_given_up = written.is_some_and(|(epoch, _)| epoch < self.baseline);
+                    if asked.acks == Acks::All && !is_given_up {
                         assert_eq!(committed, Some(value), "what is acknowledged by all is committed");
                         self.acknowledged.insert(offset, value);
                         self.marks.add(Mark::Acknowledged, 1);
