@@ -21,7 +21,7 @@ use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 use crate::base::time::WallSeconds;
 use crate::partition::records::{self, Record, RecordsError};
 use crate::partition::replica::io::Batch;
-use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError, start_in};
 
 /// The position at which a consumer starts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -141,10 +141,20 @@ impl Reader {
         matches!(self.check, Check::Checked(_))
     }
 
+    /// Returns the leader epoch in which the position was validated.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn checked_in(&self) -> Option<LeaderEpoch> {
+        if let Check::Checked(epoch) = self.check { Some(epoch) } else { None }
+    }
+
     /// Returns the next request, for up to `bytes` of records. Send it with the leader epoch of its route.
     #[must_use]
     pub fn request(&self, bytes: u32, wait: Duration) -> PartitionRequest {
-        let Some(from) = self.asks_from() else { return PartitionRequest::Offsets };
+        let from = match self.asks_from() {
+            Some(from) => from,
+            None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
+            None => return PartitionRequest::Consume(Consume::FINDS_START),
+        };
         let bytes = if matches!(self.check, Check::Search { .. }) { 1 } else { bytes };
         PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
     }
@@ -212,17 +222,7 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let from = match (self.asks_from(), answer) {
-            (Some(from), _) => from,
-            (None, Ok(Answer::Offsets { start, high_watermark, .. })) => {
-                let offset = if self.start == Some(StartAt::Latest) { *high_watermark } else { *start };
-                (self.position, self.check) =
-                    (Some(RecordPosition::begin(partition, offset, epoch)), Check::Checked(epoch));
-                return ReaderStep::Again;
-            }
-            (None, Ok(_)) => return ReaderStep::Records(Vec::new()),
-            (None, Err(error)) => return ReaderStep::Refused(error.clone()),
-        };
+        let Some(from) = self.asks_from() else { return self.begin(partition, epoch, answer) };
         let position = self.position.get_or_insert_with(|| RecordPosition::new(partition, from)).clone();
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
@@ -241,6 +241,29 @@ impl Reader {
                 self.search(&position, epoch, 0, end.value())
             }
             Err(error) => ReaderStep::Refused(error.clone()),
+        }
+    }
+
+    /// Takes the first position from the answer, which shows the start or the end of the log.
+    fn begin(
+        &mut self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        answer: &Result<Answer, PartitionRequestError>,
+    ) -> ReaderStep {
+        let offset = match (self.start, answer) {
+            (Some(StartAt::Latest), Ok(Answer::Offsets { high_watermark, .. })) => Some(*high_watermark),
+            (Some(StartAt::Latest), _) => None,
+            (_, answer) => start_in(answer),
+        };
+        match (offset, answer) {
+            (Some(offset), _) => {
+                self.position = Some(RecordPosition::begin(partition, offset, epoch));
+                self.check = Check::Checked(epoch);
+                ReaderStep::Again
+            }
+            (None, Ok(_)) => ReaderStep::Records(Vec::new()),
+            (None, Err(error)) => ReaderStep::Refused(error.clone()),
         }
     }
 

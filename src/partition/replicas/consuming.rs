@@ -168,6 +168,12 @@ impl Replicas {
                     self.touched.insert(id);
                     continue;
                 }
+                // An empty answer would tell the consumer that it has read all committed records.
+                _ if consumer.consume.from >= high_watermark
+                    && hosted.replica.latest() == Err(OffsetError::NotAvailable) =>
+                {
+                    Err(PartitionRequestError::NotAvailable)
+                }
                 WaitCondition::Records(_) | WaitCondition::Epoch => {
                     Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
                 }
@@ -189,13 +195,8 @@ impl Replicas {
     pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let (replica, record) = (&hosted.replica, &hosted.replica.view().partition);
-        let high_watermark = match replica.latest() {
-            // Nothing more is committed while too few replicas are in sync, but the committed records can be read.
-            Err(OffsetError::NotAvailable) if record.in_sync.len() < replica.view().min_in_sync => {
-                replica.high_watermark()
-            }
-            latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
-        };
+        let high_watermark =
+            replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
         let (log, followers) = (replica.log(), replica.followers());
         Ok(Answer::Offsets { start: log.start, high_watermark, end: log.end, followers })
     }

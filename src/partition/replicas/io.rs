@@ -80,6 +80,25 @@ pub struct Consume {
     pub from_anybody: bool,
 }
 
+impl Consume {
+    /// A read whose answer shows the [start](start_in) of the log, even if the leader does not know the high watermark yet.
+    pub(crate) const FINDS_START: Consume =
+        Consume { from: Offset::new(0), bytes: 1, wait: Duration::ZERO, from_anybody: false };
+}
+
+/// Returns the start of the log, according to the answer to [`Consume::FINDS_START`] or to [`PartitionRequest::Offsets`].
+pub(crate) fn start_in(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
+    match answer {
+        Ok(Answer::Offsets { start, .. }) | Err(PartitionRequestError::OutOfRange { start, .. }) => {
+            Some(*start)
+        }
+        Ok(Answer::Consumed { .. }) | Err(PartitionRequestError::Malformed(_)) => {
+            Some(Consume::FINDS_START.from)
+        }
+        Ok(Answer::Produced { .. }) | Err(_) => None,
+    }
+}
+
 /// The successful response to a [`PartitionRequest`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Answer {
@@ -90,16 +109,17 @@ pub enum Answer {
     },
     /// Committed records.
     Consumed {
-        /// Consecutive batches. The list is empty if no record was committed within [`Consume::wait`].
+        /// Consecutive batches. The list is empty if no record was committed within [`Consume::wait`]. A leader that does
+        /// not know the high watermark yet answers [`PartitionRequestError::NotAvailable`] instead.
         batches: Vec<Batch>,
-        /// Offset before which all records are committed.
+        /// Offset before which all records are committed. A follower or a new leader may not know of later ones yet.
         high_watermark: Offset,
     },
     /// Offsets of the log.
     Offsets {
         /// Offset of the first record.
         start: Offset,
-        /// Offset after the last committed record. A new leader may report a lower one while the ISR is too small.
+        /// Offset after the last committed record.
         high_watermark: Offset,
         /// Offset after the last record in the leader's log.
         end: Offset,
@@ -177,8 +197,10 @@ pub enum PartitionRequestError {
         /// Offset after the last committed record.
         end: Offset,
     },
-    /// The leader is new, and does not know the high watermark yet. Retry soon.
-    #[error("the new leader does not know the high watermark yet; retry soon")]
+    /// The leader is new, and does not know the high watermark yet. It learns it once enough replicas are in sync, so retry.
+    #[error(
+        "the new leader does not know the high watermark yet; retry, and start the other replicas if too few are in sync"
+    )]
     NotAvailable,
     /// The caller's metadata is older than this node's, and the request had no effect. Fetch the metadata and retry.
     #[error(

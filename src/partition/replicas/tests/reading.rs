@@ -3,7 +3,6 @@
 use core::time::Duration;
 
 use super::*;
-use crate::base::primitives::to_usize;
 use crate::partition::log::Read;
 
 /// A partition with three batches that only the disk has, and so many consumers that begin at the start.
@@ -78,7 +77,7 @@ fn consumer_never_gets_records_starting_after_requested_offset() {
 }
 
 #[test]
-fn committed_records_stay_readable_below_min_isr() {
+fn new_leader_below_min_isr_serves_committed_records_but_reports_no_end() {
     let mut world = World::new(1, Settings::default());
     world.produce(1, 0, &["a"]);
     world.sleep(2_000);
@@ -90,15 +89,17 @@ fn committed_records_stay_readable_below_min_isr() {
     world.crash(1);
     world.crash(3);
     world.sleep(600_000);
-    let request = world.ask(2, 0, PartitionRequest::Offsets);
-    world.run();
-    let Ok(Answer::Offsets { start, high_watermark, end, .. }) = world.replies[&request] else {
-        panic!("{:?}", world.replies[&request])
-    };
-    assert_eq!((start, end), (Offset::new(0), Offset::new(2)));
-    let committed = ["a", "b"][..to_usize(high_watermark.value())].to_vec();
-    assert!(committed.starts_with(&["a"]));
-    assert_eq!(world.values(2, 0, 0), committed);
+    assert_eq!(world.values(2, 0, 0), ["a"]);
+    // The dead leader may have acknowledged the second record.
+    let next = Consume { from: Offset::new(1), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
+    for ask in [PartitionRequest::Offsets, PartitionRequest::Consume(next)] {
+        let request = world.ask(2, 0, ask);
+        world.run();
+        assert_eq!(world.replies[&request], Err(PartitionRequestError::NotAvailable));
+    }
+    world.restart(3);
+    world.sleep(10_000);
+    assert_eq!(world.values(2, 0, 0), ["a", "b"]);
 }
 
 #[test]

@@ -3,6 +3,9 @@
 //! That end covers records that only the leader has acknowledged, so the copy waits until they are committed. Each request names
 //! the leader epoch. In a new epoch, the copy continues only if its last batch is still in the log, which an unclean election can
 //! change. It also starts over if retention overtakes it, because a log cannot have a gap.
+//!
+//! A new leader reports no end while too few replicas are in sync. The copy then takes the records that are known to be
+//! committed, and stays incomplete until the leader reports one.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -17,7 +20,7 @@ use crate::node::{Reply, Request};
 use crate::partition::log::What;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
-use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError, start_in};
 use crate::quic::Client;
 
 /// Time for which a read waits for records to be committed.
@@ -26,6 +29,8 @@ const COMMIT_WAIT: Duration = Duration::from_millis(200);
 const PROBES_MAX: u64 = 1024;
 /// Time that the nodes get to repair the first damaged batch of a log.
 const REPAIR_WAIT: Duration = Duration::from_secs(3);
+/// An offset that no log reaches, and so the upper bound of a log whose end is unknown.
+const UNBOUNDED: Offset = Offset::new(u64::MAX);
 
 /// The replicas of a partition in one leader epoch.
 pub(super) struct Replicas {
@@ -85,6 +90,9 @@ impl LogCopy {
         let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.epoch)) else {
             return self.align(replicas).await;
         };
+        if left.end == UNBOUNDED && replicas.offsets().await?.is_some() {
+            return self.align(replicas).await;
+        }
         let mut batches = match replicas.read(left.start, replicas.bytes).await? {
             ReadOutcome::Batches(batches) => batches,
             ReadOutcome::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
@@ -112,7 +120,10 @@ impl LogCopy {
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
     async fn align(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
-        let log = replicas.offsets().await?;
+        let log = match replicas.offsets().await? {
+            Some(log) => log,
+            None => replicas.start().await?..UNBOUNDED,
+        };
         let until = self.left.as_ref().map_or(log.end, |left| left.end.min(log.end));
         let mut next =
             self.next().filter(|next| log.start < *next && *next <= log.end && self.last.is_some());
@@ -158,13 +169,23 @@ impl LogCopy {
 }
 
 impl Replicas {
-    /// Returns the offsets of the leader's log, including records that are not committed yet.
-    async fn offsets(&self) -> Result<Range<Offset>, String> {
+    /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
+    async fn offsets(&self) -> Result<Option<Range<Offset>>, String> {
         match self.ask(&self.leader, PartitionRequest::Offsets).await? {
-            Ok(Answer::Offsets { start, end, .. }) => Ok(start..end),
+            Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
             Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
+            Err(PartitionRequestError::NotAvailable) => Ok(None),
             Err(error) => Err(format!("{}: {error}", self.leader)),
         }
+    }
+
+    /// Returns the start of the leader's log.
+    async fn start(&self) -> Result<Offset, String> {
+        let answer = self.ask(&self.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
+        start_in(&answer).ok_or_else(|| match answer {
+            Ok(_) => self.unexpected(),
+            Err(error) => format!("{}: {error}", self.leader),
+        })
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.

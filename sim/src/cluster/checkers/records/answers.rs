@@ -16,6 +16,7 @@ impl ClientResponse {
         match self {
             ClientResponse::Acknowledged { partition, .. }
             | ClientResponse::Read { partition, .. }
+            | ClientResponse::End { partition, .. }
             | ClientResponse::Record { partition, .. }
             | ClientResponse::Trimmed { partition, .. }
             | ClientResponse::Diverged(partition)
@@ -29,6 +30,19 @@ impl Records {
     /// Records an answer of `node`, which is checked when the node has returned all its outputs.
     pub fn told(&mut self, node: u64, told: ClientResponse) {
         self.told.push((node, told));
+    }
+
+    /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
+    pub fn judge_end(&self, node: u64, id: PartitionId, end: Offset) -> Verdict {
+        let (Some(epoch), Some(committed)) = (self.leads.get(&(node, id)), self.committed.get(&id)) else {
+            return Ok(());
+        };
+        match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
+            Some((first, _)) if !self.given_up.contains(&id) => violation(format!(
+                "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
+            )),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Checks an answer that arrived over the network. If no leader is known to have committed its records, it is
@@ -83,7 +97,8 @@ impl Records {
         let Some(id) = told.partition().filter(|id| !self.given_up.contains(id)) else { return Ok(()) };
         let committed = self.committed.entry(id).or_default();
         match told {
-            ClientResponse::Unwritten(_) => Ok(()),
+            // An end is judged when it is reported, because more is committed later.
+            ClientResponse::Unwritten(_) | ClientResponse::End { .. } => Ok(()),
             ClientResponse::Trimmed { start, .. }
                 if self.trimmed.get(&id).is_some_and(|trimmed| start <= trimmed) =>
             {

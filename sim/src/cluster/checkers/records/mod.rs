@@ -134,6 +134,13 @@ pub enum ClientResponse {
         /// The batches that it received.
         batches: Vec<Batch>,
     },
+    /// A leader has reported that the committed records end at an offset.
+    End {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// That offset.
+        end: Offset,
+    },
     /// A record is committed.
     Record {
         /// Partition of the records.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use rivven_cluster::id::{Offset, PartitionId, RequestId};
+use rivven_cluster::id::{PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::partition::replica::io::{Acks, Stamp};
 use rivven_cluster::partition::replicas::exchange::Question;
-use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Produce};
+use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
 
 use crate::cluster::checkers::ClientResponse;
 use crate::cluster::observe::questions::{answers, questions};
@@ -15,7 +15,8 @@ use crate::cluster::observe::questions::{answers, questions};
 #[derive(Clone, Copy)]
 enum Claim {
     Has(Stamp),
-    From(Offset),
+    From(Consume),
+    End,
 }
 
 /// The claims of the questions that one process has not answered yet.
@@ -38,8 +39,9 @@ impl Claims {
             let claim = match question.plain() {
                 _ if matches!(question, Question::Epoch(_)) => None,
                 PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
-                PartitionRequest::Consume(consume) => Some(Claim::From(consume.from)),
-                PartitionRequest::Produce(_) | PartitionRequest::Offsets => None,
+                PartitionRequest::Consume(consume) => Some(Claim::From(consume)),
+                PartitionRequest::Offsets => Some(Claim::End),
+                PartitionRequest::Produce(_) => None,
             };
             self.open.extend(claim.map(|claim| ((session, tag), (partition, claim))));
         }
@@ -53,8 +55,15 @@ impl Claims {
             ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
-            ((partition, Claim::From(from)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
-                Some(ClientResponse::Read { partition, from, batches })
+            ((partition, Claim::From(consume)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+                Some(ClientResponse::Read { partition, from: consume.from, batches })
+            }
+            ((partition, Claim::From(consume)), Answer::Consumed { high_watermark: end, .. }) => {
+                (consume.from >= end && !consume.from_anybody)
+                    .then_some(ClientResponse::End { partition, end })
+            }
+            ((partition, Claim::End), Answer::Offsets { high_watermark: end, .. }) => {
+                Some(ClientResponse::End { partition, end })
             }
             (_, _) => None,
         };
