@@ -110,7 +110,7 @@ impl RecordPosition {
     }
 
     /// Returns whether nothing is known of the records before it.
-    pub(super) fn is_bare(&self) -> bool {
+    pub(crate) fn is_bare(&self) -> bool {
         self.epochs.is_empty() && self.begun_in.is_none()
     }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::exchanges::Ticket;
-use crate::base::id::{ClusterId, PartitionId};
+use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::time;
 use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Unanswered};
 use crate::partition::replicas::exchange::{Addressed, Question};
-use crate::partition::replicas::io::Answer;
+use crate::partition::replicas::io::{Answer, PartitionRequestError};
 use crate::quic::{PartitionManager, Route, RouteBy};
 
 /// Delay before the next attempt.
@@ -34,6 +34,21 @@ impl Target {
     }
 }
 
+/// The log for which a request is meant. By default, that is the log which the first attempt finds, under any leader.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Expected {
+    /// ID of the partition. The request fails with [`PartitionError::TopicReplaced`] if it has another one.
+    pub(super) partition: Option<PartitionId>,
+    /// The leader epoch. The request fails with [`PartitionRequestError::EpochFenced`] in any other.
+    pub(super) epoch: Option<LeaderEpoch>,
+}
+
+impl Expected {
+    pub(super) fn partition(partition: Option<PartitionId>) -> Expected {
+        Expected { partition, epoch: None }
+    }
+}
+
 /// The result of a request.
 pub(super) struct RequestOutcome {
     /// The last route that it took.
@@ -46,8 +61,7 @@ pub(super) struct RequestOutcome {
 /// A request in progress.
 pub(super) struct LeaderRequest {
     question: Question,
-    /// Expected ID of the partition, if an earlier request has found it.
-    id: Option<PartitionId>,
+    expected: Expected,
     call: PartitionCall,
     route: Option<Route>,
     state: State,
@@ -66,14 +80,14 @@ impl LeaderRequest {
     /// Sends the first attempt. `repeats_for` is the time during which a batch may be sent again once a node may have written it.
     pub(super) fn begin(
         target: &Target,
-        id: Option<PartitionId>,
+        expected: Expected,
         question: Question,
         (until, repeats_for): (time::Instant, Duration),
     ) -> LeaderRequest {
         let call = PartitionCall::new(&question.plain(), until, repeats_for);
         let (state, checks_at) = (State::Pausing(Instant::now()), Instant::now());
         let mut request =
-            LeaderRequest { question, id, call, route: None, state, checks_at, has_failed: false };
+            LeaderRequest { question, expected, call, route: None, state, checks_at, has_failed: false };
         request.attempt(target);
         request
     }
@@ -93,8 +107,12 @@ impl LeaderRequest {
         }
         let is_alone = !target.partitions.has_exchanges();
         let error = match target.route() {
-            Ok(route) if *self.id.get_or_insert(route.partition) != route.partition => {
+            Ok(route) if *self.expected.partition.get_or_insert(route.partition) != route.partition => {
                 PartitionError::TopicReplaced(target.topic.clone())
+            }
+            Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
+                let fenced = PartitionRequestError::EpochFenced { current: route.epoch };
+                return self.continue_with(None, Some(Err(Unanswered::Refused(fenced))));
             }
             Ok(_) if is_alone && matches!(self.question, Question::After(..)) => {
                 return self.continue_with(None, None);

@@ -4,6 +4,7 @@ mod admission;
 mod backlogs;
 mod broker;
 mod coordination;
+mod deletion;
 mod full_disk;
 mod groups;
 mod harness;

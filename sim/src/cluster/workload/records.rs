@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::client::{
-    ConsumeFailure, Consumed, Discontinuity, PartitionSettings, ProduceFailure, ProducerSettings, StartAt,
+    ConsumeFailure, Consumed, Discontinuity, PartitionSettings, ProduceFailure, ProducerSettings,
+    RecordPosition, StartAt,
 };
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Caller;
@@ -221,7 +222,11 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                     reading.consumer.seek(StartAt::Offset(offset));
                     (reading.due, reading.sought_in) = (Some(offset), Some(position.partition()));
                 }
-                (2, _) => drop(reading.consumer.offsets().await),
+                (2, _) => {
+                    if reading.consumer.offsets().await.is_ok() {
+                        reading.check_topic(&actor);
+                    }
+                }
                 (3, Some(position)) => reading.delete_or_search(&actor, position.offset()).await,
                 (_, _) => reading.read(&actor).await,
             }
@@ -239,6 +244,7 @@ impl CheckedConsumer {
             self.seen = None;
             if self.consumer.delete_before(Offset::new(actor.below(old.value() + 1))).await.is_ok() {
                 actor.reach(Mark::RecordsDeleted);
+                self.check_topic(actor);
             }
             return;
         }
@@ -250,6 +256,15 @@ impl CheckedConsumer {
         let found = found.await;
         if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
             let what = format!("a search for the batch at {wanted} has found offset {found}");
+            actor.report(WorkloadEvent::Violated(Rule::Records, what));
+        }
+    }
+
+    /// Checks that the call which has just succeeded was about the topic of the consumer's position.
+    fn check_topic(&self, actor: &Actor) {
+        let own = self.consumer.position().map(RecordPosition::partition);
+        if let Some((own, asked)) = own.zip(self.consumer.partition()).filter(|(own, asked)| own != asked) {
+            let what = format!("a consumer with a position in {own} has used the log of {asked}");
             actor.report(WorkloadEvent::Violated(Rule::Records, what));
         }
     }

@@ -26,7 +26,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume};
 use crate::quic::Route;
-use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, Target};
+use crate::quic::client::leader_request::{Expected, LeaderRequest, RequestOutcome, Target};
 
 /// The requests in progress.
 #[derive(Default)]
@@ -45,9 +45,9 @@ struct Prefetch {
 }
 
 /// Sends a read, which may wait for records beyond the client's timeout.
-pub(super) fn begin(target: &Target, id: Option<PartitionId>, question: Question) -> LeaderRequest {
+pub(super) fn begin(target: &Target, expected: Expected, question: Question) -> LeaderRequest {
     let until = target.partitions.client().now() + patience(target, &question);
-    LeaderRequest::begin(target, id, question, (until, Duration::MAX))
+    LeaderRequest::begin(target, expected, question, (until, Duration::MAX))
 }
 
 /// Waits until a read has ended.
@@ -92,7 +92,7 @@ impl Fetcher {
                 return Ok(earlier.end());
             }
         }
-        wait(target, self.next.insert(begin(target, id, question))).await?;
+        wait(target, self.next.insert(begin(target, Expected::partition(id), question))).await?;
         Ok(self.next.take().expect("it was just inserted").end())
     }
 
@@ -116,7 +116,7 @@ impl Fetcher {
             }
             let gap = range(from, first.first, ahead.memory.num_permits());
             self.next.take_if(|earlier| *earlier.question() != gap);
-            wait(target, self.next.get_or_insert_with(|| begin(target, None, gap))).await?;
+            wait(target, self.next.get_or_insert_with(|| begin(target, Expected::default(), gap))).await?;
             return Ok(self
                 .next
                 .take()
@@ -153,7 +153,8 @@ impl Fetcher {
             && let Some(memory) = target.partitions.memory_to_read_ahead(bytes)
         {
             let until = from.plus(records).min(high_watermark);
-            let request = begin(target, Some(route.partition), range(from, until, bytes));
+            let request =
+                begin(target, Expected::partition(Some(route.partition)), range(from, until, bytes));
             self.ahead.push_back(Prefetch { request, until, memory });
             (from, held) = (until, held + bytes);
         }

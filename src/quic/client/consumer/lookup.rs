@@ -2,13 +2,14 @@
 
 use core::time::Duration;
 
-use super::{ConsumeFailure, Consumer, fetcher};
-use crate::base::id::{NodeId, Offset};
+use super::{ConsumeFailure, Consumer, fetcher, whole_batch};
+use crate::base::id::{LeaderEpoch, NodeId, Offset};
 use crate::base::time::WallSeconds;
-use crate::client::Unanswered;
+use crate::client::{Discontinuity, PartitionError, Reader, RecordPosition, StartAt, Unanswered};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::quic::client::leader_request::{Expected, RequestOutcome};
 
 /// Time for which a search waits until a new leader knows that a record is committed.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);
@@ -31,7 +32,8 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// Fails like [`Consumer::next`].
+    /// Fails like [`Consumer::next`]: with [`PartitionError::TopicReplaced`] if the consumer's position belongs to another topic
+    /// or cluster, and with [`ConsumeFailure::TooLate`] for as long as a new leader does not know the high watermark.
     pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
         offsets_in(self.ask(Question::Plain(PartitionRequest::Offsets)).await?)
     }
@@ -73,9 +75,7 @@ impl Consumer {
                         low = batches[0].end().max(from.next());
                     }
                 }
-                Ok(_) => {
-                    return Err(ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string()));
-                }
+                Ok(_) => return Err(not_available()),
                 Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
                     if from < start =>
                 {
@@ -95,24 +95,104 @@ impl Consumer {
     /// Only whole batches are deleted, so the log may start before `offset`. The call returns when all in-sync replicas have the
     /// new start. It needs feature level 5, and is safe to repeat.
     ///
+    /// If the consumer has a position, the offset refers to the log that it has read. The call validates the position like
+    /// [`Consumer::next`], and deletes nothing in a log that has diverged from it, in a recreated topic or in another cluster.
+    ///
     /// # Errors
     ///
     /// Returns [`PartitionRequestError::OutOfRange`] if `offset` is beyond the high watermark. Otherwise fails like
     /// [`Consumer::next`]; after [`ConsumeFailure::TooLate`], the records may have been deleted.
     #[doc(alias("delete_records", "truncate", "trim"))]
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
-        Ok(offsets_in(self.ask(Question::Delete(offset)).await?)?.start)
+        let client = self.target.partitions.client().clone();
+        let until = client.now() + client.patience();
+        let mut epoch = match self.reader.checked_in() {
+            Some(epoch) => Some(epoch),
+            None => self.validate().await?,
+        };
+        loop {
+            match self.ask_in(epoch, Question::Delete(offset)).await {
+                Err(ConsumeFailure::Refused(fenced @ PartitionRequestError::EpochFenced { .. })) => {
+                    if client.now() >= until {
+                        return Err(ConsumeFailure::TooLate(fenced.to_string()));
+                    }
+                    epoch = self.validate().await?;
+                }
+                answer => return Ok(offsets_in(answer?)?.start),
+            }
+        }
+    }
+
+    /// Validates the position without moving it. Returns the leader epoch whose log matches, unless any log of the partition
+    /// would.
+    async fn validate(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
+        let Some(position) = self.position().cloned() else { return Ok(None) };
+        if position.is_bare() || position.offset() == Offset::default() {
+            // There is no record to compare, but the answer identifies the cluster.
+            return self.offsets().await.map(|_| None);
+        }
+        let mut probe = Consumer::resume(self.target.partitions.clone(), &self.target.topic, position);
+        while !probe.is_checked() {
+            match probe.step(1, SEARCH_WAIT, whole_batch).await {
+                Ok(Some(_)) if !probe.is_checked() => return Err(not_available()),
+                Ok(_) => {}
+                Err(failure) => match probe.stopped.take() {
+                    // The log starts after the position, so the records before it are gone already.
+                    Some((Discontinuity::Deleted { .. }, at_start)) => probe.reader = at_start,
+                    stopped => {
+                        self.stopped = stopped;
+                        return Err(failure);
+                    }
+                },
+            }
+        }
+        Ok(probe.reader.checked_in())
     }
 
     async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
-        let mut request = fetcher::begin(&self.target, self.id, question);
+        self.ask_in(None, question).await
+    }
+
+    /// Sends a question about the partition of the position, if there is one. With an `epoch`, only that leader gets it.
+    async fn ask_in(
+        &mut self,
+        epoch: Option<LeaderEpoch>,
+        question: Question,
+    ) -> Result<Answer, ConsumeFailure> {
+        let expected =
+            Expected { partition: self.position().map(RecordPosition::partition).or(self.id), epoch };
+        if self.target.route().is_ok_and(|route| expected.partition.is_some_and(|id| id != route.partition)) {
+            // The position may be newer than the client's metadata.
+            self.refresh().await?;
+        }
+        let mut request = fetcher::begin(&self.target, expected, question);
         fetcher::wait(&self.target, &mut request).await?;
         let ended = request.end();
+        if self.is_replaced(&ended) {
+            self.stopped = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+            return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
+        }
         if matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_))) {
             self.id = ended.route.map(|route| route.partition).or(self.id);
         }
         Ok(ended.result?)
     }
+
+    /// Returns whether a request has found another topic or another cluster than the consumer knows.
+    fn is_replaced(&self, ended: &RequestOutcome) -> bool {
+        let Some(own) = self.position().and_then(RecordPosition::cluster).filter(|_| ended.result.is_ok())
+        else {
+            return matches!(ended.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
+        };
+        match ended.cluster {
+            Some(cluster) => cluster != own,
+            None => !self.target.partitions.has_exchanges(),
+        }
+    }
+}
+
+fn not_available() -> ConsumeFailure {
+    ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string())
 }
 
 fn offsets_in(answer: Answer) -> Result<Offsets, ConsumeFailure> {

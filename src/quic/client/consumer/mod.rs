@@ -188,7 +188,7 @@ impl Consumer {
         self.reader.is_checked()
     }
 
-    /// Moves to the next valid position after a read has failed with a [`Discontinuity`], and returns that cause.
+    /// Moves to the next valid position after a call has failed with a [`Discontinuity`], and returns that cause.
     ///
     /// | Cause | The consumer continues at |
     /// |---|---|
@@ -219,7 +219,9 @@ impl Consumer {
 
     /// Returns the next records, up to about 1 MiB, and advances the position past them.
     ///
-    /// If no record arrives within 500 ms, this returns an empty list. This method is cancel safe.
+    /// If no record arrives within 500 ms, this returns an empty list, which means that all committed records were read. A
+    /// new leader that does not know the high watermark yet cannot confirm that, so the call waits up to the client's timeout.
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -286,7 +288,7 @@ impl Consumer {
         let PartitionRequest::Consume(mut consume) = self.reader.request(bytes, wait) else {
             return Question::Plain(PartitionRequest::Offsets);
         };
-        if self.reader.offset().is_some_and(|offset| consume.from < offset) {
+        if self.reader.offset().is_none_or(|offset| consume.from < offset) {
             return Question::Epoch(consume);
         }
         if let Some(route) = self.target.route().ok().filter(|_| self.target.partitions.has_exchanges()) {
@@ -404,10 +406,16 @@ impl Consumer {
         &self,
         (cluster, route): (Option<ClusterId>, &Route),
     ) -> Result<bool, ConsumeFailure> {
-        let partitions = &self.target.partitions;
-        partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
+        self.refresh().await?;
         let is_same = |now: Route| (now.partition, now.epoch) == (route.partition, route.epoch);
-        Ok(self.target.route().is_ok_and(is_same) && (cluster.is_some() || !partitions.has_exchanges()))
+        Ok(self.target.route().is_ok_and(is_same)
+            && (cluster.is_some() || !self.target.partitions.has_exchanges()))
+    }
+
+    /// Updates the client's metadata with a linearizable read.
+    async fn refresh(&self) -> Result<(), ConsumeFailure> {
+        let refreshed = self.target.partitions.refresh().await;
+        refreshed.map(drop).map_err(|error| ConsumeFailure::TooLate(error.to_string()))
     }
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.

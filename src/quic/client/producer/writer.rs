@@ -27,7 +27,7 @@ use crate::partition::records;
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
-use crate::quic::client::leader_request::{LeaderRequest, Target};
+use crate::quic::client::leader_request::{Expected, LeaderRequest, Target};
 use crate::quic::client::rounds::{Round, Rounds};
 
 /// Maximum number of batches in flight.
@@ -176,7 +176,7 @@ impl Writer {
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
         let until = self.target.partitions.client().now() + left;
-        let request = LeaderRequest::begin(&self.target, None, question, (until, timeout));
+        let request = LeaderRequest::begin(&self.target, Expected::default(), question, (until, timeout));
         self.in_flight.push_back(InFlight { request, stamps, count, bytes, callers, _round: round });
     }
 

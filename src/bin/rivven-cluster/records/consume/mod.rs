@@ -273,7 +273,15 @@ impl Reader {
 
     /// Returns the offset at which this run stops, if it does.
     async fn find_end(&mut self) -> Result<Option<Offset>, Failure> {
-        Ok(if self.follows { None } else { Some(self.consumer.offsets().await?.high_watermark) })
+        if self.follows {
+            return Ok(None);
+        }
+        loop {
+            match self.consumer.offsets().await {
+                Ok(offsets) => return Ok(Some(offsets.high_watermark)),
+                Err(failure) => self.go_on(failure).await?,
+            }
+        }
     }
 
     /// Prepares the next attempt after a failure, or returns the failure.
@@ -302,7 +310,7 @@ impl Reader {
             return Err(Failure(format!("partition {}{}: {failure}", self.number, at.unwrap_or_default())));
         };
         if !self.follows {
-            return Err(failure.into());
+            return Err(Failure(format!("partition {}: {failure}", self.number)));
         }
         if !core::mem::replace(&mut self.is_away, true) {
             eprintln!("cannot read partition {}, retrying: {reason}", self.number);

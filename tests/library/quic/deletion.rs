@@ -1,0 +1,73 @@
+//! A consumer deletes records only from the log to which its position refers.
+
+use std::sync::Arc;
+
+use rivven_cluster::client::RecordPosition;
+use rivven_cluster::id::Offset;
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::quic::{
+    ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings, StartAt,
+};
+
+use crate::quic::harness::shut_down;
+use crate::quic::records::cluster;
+
+const TOPIC: &str = "jobs";
+const RECORDS: u64 = 5;
+
+/// Creates the topic, with one record in each batch.
+async fn create(partitions: &Arc<PartitionManager>) {
+    partitions.create_topic(NewTopic::new(TOPIC, 1)).await.expect("it is created");
+    let producer = Producer::new(partitions.clone(), TOPIC, ProducerSettings::default());
+    for number in 0..RECORDS {
+        producer.send(Record { key: None, value: number.to_string().into() }).await.expect("it is written");
+    }
+}
+
+/// Reads all records, which fails if any were deleted.
+async fn read_all(partitions: &Arc<PartitionManager>) -> (Consumer, RecordPosition) {
+    let mut consumer = Consumer::new(partitions.clone(), TOPIC, 0, StartAt::Offset(Offset::new(0)));
+    while consumer.position().is_none_or(|position| position.offset() < Offset::new(RECORDS)) {
+        consumer.next().await.expect("the records are there");
+    }
+    let position = consumer.position().expect("it has read").clone();
+    (consumer, position)
+}
+
+async fn assert_is_replaced(consumer: &mut Consumer) {
+    let replaced = ConsumeFailure::Partition(PartitionError::TopicReplaced(TOPIC.to_owned()));
+    assert_eq!(consumer.delete_before(Offset::new(RECORDS)).await, Err(replaced.clone()));
+    assert_eq!(consumer.offsets().await, Err(replaced));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn position_in_a_deleted_topic_deletes_nothing_from_its_successor() {
+    let (nodes, partitions) = cluster(19_760).await;
+    create(&partitions).await;
+    let (running, position) = read_all(&partitions).await;
+    partitions.delete_topic(TOPIC).await.expect("it is deleted");
+    create(&partitions).await;
+    for mut consumer in [running, Consumer::resume(partitions.clone(), TOPIC, position)] {
+        assert_is_replaced(&mut consumer).await;
+        assert!(consumer.skip_to_valid().is_some());
+        assert_eq!(consumer.next().await.expect("the records are there")[0].offset, Offset::new(0));
+    }
+
+    let (_, position) = read_all(&partitions).await;
+    for _ in 0..2 {
+        let mut resumed = Consumer::resume(partitions.clone(), TOPIC, position.clone());
+        assert_eq!(resumed.delete_before(position.offset()).await, Ok(position.offset()));
+        assert_eq!(resumed.position(), Some(&position));
+    }
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn position_in_another_cluster_deletes_nothing() {
+    let ((nodes, partitions), (other_nodes, others)) = tokio::join!(cluster(19_770), cluster(19_780));
+    tokio::join!(create(&partitions), create(&others));
+    let (_, position) = read_all(&partitions).await;
+    assert_is_replaced(&mut Consumer::resume(others.clone(), TOPIC, position)).await;
+    read_all(&others).await;
+    tokio::join!(shut_down(nodes), shut_down(other_nodes));
+}
