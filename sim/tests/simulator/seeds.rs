@@ -241,6 +241,16 @@ fn turmoil_seed_200_keeps_one_cluster() {
     );
 }
 
+/// Split brain: the younger of two clusters rejected commands, but acknowledged a change of its access policy.
+///
+/// Detected by `one-cluster`.
+#[test]
+fn pure_seed_1798000741_keeps_one_cluster() {
+    passes(
+        r#"{"format":1,"seed":1798000741,"world":"pure","shape":{"nodes":3,"newcomers":2,"replace_after":0,"gossip_period":1000,"beat_interval":300,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":5,"program":"ledger-upgrade","restricts":true,"clients":2,"election_min":195,"election_max":330,"heartbeat":29,"proposals_max":1000,"append_bytes_max":524288,"appends_in_flight_max":1,"snapshot_entries":300,"retained_entries":0,"snapshot_part_bytes":1000,"think":[50,150],"patience":2102,"shared_keys":5,"value_bytes_max":16,"message_micros":[300,1500],"write_micros":[1000,1100],"slow_write_in":24,"slow_write":10,"store":"segments","faults_until":41908,"quorum_until":54237,"work_until":64464,"ends":79464,"ends_early":true},"faults":[{"id":1001,"begins":15615,"ends":17115,"fault":{"partition":{"island":[1]}}},{"id":1002,"begins":15615,"ends":28615,"fault":{"split-brain":{"node":1}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

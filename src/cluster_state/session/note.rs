@@ -53,6 +53,8 @@ pub(crate) enum ControlEntry {
     Identify(ClusterId),
     /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
     Access(Box<access::Change>),
+    /// Tells a follower that this node leads an older cluster of the same name. Never stored in the log.
+    OlderCluster(NodeId),
 }
 
 impl ControlEntry {

@@ -13,14 +13,16 @@
 //!    their clusters, which never change.
 //! 2. *The same founding nodes, but an unknown leader.* A leader that has committed an entry in its term knows every
 //!    member that the cluster has ever had. Any other node that keeps acting as a leader leads another cluster. A
-//!    deposed leader briefly looks the same, so this leader waits for a few election timeouts, by which time a deposed
-//!    leader would have noticed the loss of its quorum.
+//!    deposed leader briefly looks the same, so the *trial* lasts a few election timeouts, by which time a deposed
+//!    leader would have noticed the loss of its quorum. Writes are rejected as busy meanwhile: they could either not
+//!    commit, or would commit in the wrong cluster.
 //!
 //! # Resolution
 //!
 //! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
-//! The younger cluster accepts no writes until its leader is restarted, or the nodes of the other cluster are reset or
-//! join it. If both have the same founding nodes, it also resumes once the other leader has been silent for [`MEMORY`].
+//! The younger cluster accepts no request that changes it, until its nodes are restarted or the nodes of the other cluster
+//! join it. Silence of the other cluster does not end that. The verdict is not stored, so a restarted node reaches it again
+//! when it hears the other leader.
 //!
 //! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
 //! founding nodes break a tie. In the second case, it is the one whose leader does not know the other leader, because
@@ -35,17 +37,20 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::context::{Context, UNCLAIMED};
+use super::extension::exchange::Direction;
+use super::extension::{self, NodeRequest};
 use super::part::Part;
-use super::{Event, Message, Notice, Rejection, Reply};
+use super::{Event, Message, Notice, Rejection, Reply, Request};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ClusterTime, seal_listing, time_in};
+use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::cluster_state::session::{ClusterTime, ControlEntry, seal_listing, time_in};
 use crate::formation::{FormationState, Refusal, VoterSet};
 use crate::raft::{self, Body, Content, Entry, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
 const TRIAL_FACTOR: u32 = 4;
-/// Time for which a message of an unknown leader counts.
+/// Time for which the notice of a younger cluster counts. Its leader repeats the notice after half of it.
 const MEMORY: Duration = Duration::from_secs(10);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
 const EQUAL_TIMES: Duration = Duration::from_secs(1);
@@ -56,8 +61,24 @@ const NODES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct OtherClusters {
     met: BTreeMap<NodeId, ForeignNode>,
-    /// Leaders that this leader does not know, with the times of their first and last message.
-    unknown_leaders: BTreeMap<NodeId, (Instant, Instant)>,
+    /// Leaders that this node has heard within the last election timeout, and does not know.
+    unknown_leaders: BTreeMap<NodeId, Trial>,
+}
+
+/// The messages of an unknown leader.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Trial {
+    /// Time from which its next message leads to a verdict, or to a repetition of the verdict.
+    ends_at: Instant,
+    /// Time of its last message.
+    heard: Instant,
+}
+
+impl Trial {
+    /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
+    fn is_running(&self, cx: &Context) -> bool {
+        cx.now < self.heard + cx.election_timeout()
+    }
 }
 
 /// Node of another cluster, and what is known of that cluster.
@@ -66,8 +87,10 @@ enum ForeignNode {
     /// The cluster has other founders. If its leader has reported for how long the cluster has had a leader, that
     /// time and the time of the report.
     OtherFounders(VoterSet, Option<(ClusterTime, Instant)>),
-    /// The cluster has the same founders. Whether it is the older one, and until when that counts.
-    SameFounders { is_older: bool, until: Instant },
+    /// The cluster has the same founders, and is the older one.
+    Older,
+    /// The cluster has the same founders, and is the younger one. This expires, because the node has the ID of a member.
+    Younger { until: Instant },
 }
 
 /// Checks that only members send each other such a message.
@@ -91,13 +114,49 @@ pub(super) fn is_between_members(message: &Message) -> bool {
     }
 }
 
+/// Checks whether a request changes the cluster. Proposals do not count, because their leader checks them.
+fn is_change(request: &Request) -> bool {
+    match request {
+        Request::AddMember { .. } | Request::ChangeMembers(_) => true,
+        Request::Ask { .. } | Request::QueryStale { .. } => {
+            let deletes = || request.exchange().is_some_and(|exchange| exchange.deletions().next().is_some());
+            let changes_access = matches!(
+                NodeRequest::of(request).flatten(),
+                Some(
+                    NodeRequest::ChangePolicy(_)
+                        | NodeRequest::Enroll(
+                            EnrollmentRequest::Change(_)
+                                | EnrollmentRequest::Admit(_)
+                                | EnrollmentRequest::AdmitProved(..)
+                        )
+                )
+            );
+            changes_access || request.direction() == Some(Direction::Write) || deletes()
+        }
+        Request::Propose(_)
+        | Request::Query { .. }
+        | Request::Status
+        | Request::Entries { .. }
+        | Request::Members
+        | Request::HandOver { .. }
+        | Request::Record
+        | Request::Metadata
+        | Request::FollowMetadata { .. }
+        | Request::Explain { .. } => false,
+    }
+}
+
 impl OtherClusters {
     fn has_met(&self, node: NodeId, now: Instant) -> bool {
         match self.met.get(&node) {
-            Some(ForeignNode::OtherFounders(..)) => true,
-            Some(ForeignNode::SameFounders { until, .. }) => now < *until,
+            Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
+            Some(ForeignNode::Younger { until }) => now < *until,
             None => false,
         }
+    }
+
+    fn is_of_older_cluster(&self, node: NodeId) -> bool {
+        matches!(self.met.get(&node), Some(ForeignNode::Older))
     }
 
     /// Compares the founding nodes of a peer's cluster with those of this one.
@@ -111,7 +170,9 @@ impl OtherClusters {
                 tell_time(cx, from);
                 report_to_leader(cx, from);
             }
-            Some(_) if matches!(self.met.get(&from), Some(ForeignNode::SameFounders { .. })) => {}
+            // The rest of the older cluster may still run although this node of it was reset.
+            _ if self.is_of_older_cluster(from) => {}
+            Some(_) if matches!(self.met.get(&from), Some(ForeignNode::Younger { .. })) => {}
             Some(_) | None => _ = self.met.remove(&from),
         }
     }
@@ -123,8 +184,15 @@ impl OtherClusters {
         from: NodeId,
         message: &Message,
     ) -> bool {
-        is_between_members(message)
-            && (self.has_met(from, cx.now) || self.is_unknown_to_all(cx, from, message))
+        if !is_between_members(message) {
+            return false;
+        }
+        if self.is_of_older_cluster(from) {
+            // The trial continues, and so repeats the verdict.
+            self.is_unknown_to_all(cx, from, message);
+            return true;
+        }
+        self.has_met(from, cx.now) || self.is_unknown_to_all(cx, from, message)
     }
 
     /// Checks whether the sender acts as a member of this cluster but has never been one.
@@ -145,21 +213,28 @@ impl OtherClusters {
     }
 
     fn try_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
-        let (now, trial) = (cx.now, cx.election_timeout() * TRIAL_FACTOR);
-        let unknown_leaders = &mut self.unknown_leaders;
-        unknown_leaders.retain(|_, (_, last)| now.saturating_since(*last) < MEMORY);
-        if unknown_leaders.len() >= NODES_MAX && !unknown_leaders.contains_key(&from) {
+        self.unknown_leaders.retain(|_, trial| trial.is_running(cx));
+        if self.unknown_leaders.len() >= NODES_MAX && !self.unknown_leaders.contains_key(&from) {
             return;
         }
-        let (since, last) = unknown_leaders.entry(from).or_insert((now, now));
-        *last = now;
-        let is_over = now.saturating_since(*since) >= trial;
-        if is_over && !self.has_met(from, now + MEMORY / 2) {
-            self.note_stranger(cx, from, ForeignNode::SameFounders { is_older: true, until: now + MEMORY });
-            cx.links.extend_temporary_peer(from, now);
-            let reason = "this node leads another cluster of the same name".to_owned();
-            let notice = Notice::Refused(Refusal::NotTakenIn { peer: cx.config.id, reason });
-            cx.send_to(from, Message::Notice { to: from, token: UNCLAIMED, notice });
+        let new = Trial { ends_at: cx.now + cx.election_timeout() * TRIAL_FACTOR, heard: cx.now };
+        let trial = self.unknown_leaders.entry(from).or_insert(new);
+        trial.heard = cx.now;
+        if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
+            // The rest of the log may add the sender as a member.
+            *trial = new;
+        } else if trial.ends_at <= cx.now {
+            trial.ends_at = cx.now + MEMORY / 2;
+            self.note_stranger(cx, from, ForeignNode::Older);
+            announce_verdict(cx, from);
+        }
+    }
+
+    /// Handles the verdict of this node's leader, so that it outlasts a change of the leader.
+    pub(super) fn hear_verdict(&mut self, cx: &mut Context, from: NodeId, older: NodeId) {
+        let is_unknown = cx.membership().is_some_and(|members| !members.has_known(older));
+        if cx.leader() == Some(from) && is_unknown {
+            self.note_stranger(cx, older, ForeignNode::Older);
         }
     }
 
@@ -167,11 +242,9 @@ impl OtherClusters {
     ///
     /// That leader knows better than this node: it has committed an entry in its term.
     pub(super) fn note_refused_member(&mut self, cx: &mut Context, from: NodeId) {
-        let until = cx.now + MEMORY;
-        if cx.formation.standing().cluster().is_none() {
-            return;
+        if cx.formation.standing().cluster().is_some() && !self.is_of_older_cluster(from) {
+            self.note_stranger(cx, from, ForeignNode::Younger { until: cx.now + MEMORY });
         }
-        self.note_stranger(cx, from, ForeignNode::SameFounders { is_older: false, until });
     }
 
     fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: ForeignNode) {
@@ -203,7 +276,7 @@ impl OtherClusters {
         let all = met.map(|(peer, stranger)| {
             let theirs = match stranger {
                 ForeignNode::OtherFounders(founders, _) => founders.clone(),
-                ForeignNode::SameFounders { .. } => ours.clone(),
+                ForeignNode::Older | ForeignNode::Younger { .. } => ours.clone(),
             };
             let is_older = is_older(cx, stranger);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
@@ -212,10 +285,19 @@ impl OtherClusters {
         all.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
     }
 
-    /// Checks that this cluster accepts writes: it does not while it knows of an older one.
+    /// Checks that this cluster accepts writes: it does not while it knows of an older one, or has a leader on trial.
     pub(super) fn check_gives_way(&self, cx: &Context) -> Result<(), Rejection> {
-        let older = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true));
-        older.map_or(Ok(()), |(member, _)| Err(Rejection::YoungerCluster { member: *member }))
+        if let Some((member, _)) = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true))
+        {
+            return Err(Rejection::YoungerCluster { member: *member });
+        }
+        let is_on_trial = cx.leads() && self.unknown_leaders.values().any(|trial| trial.is_running(cx));
+        if is_on_trial { Err(Rejection::Busy) } else { Ok(()) }
+    }
+
+    /// Checks the same for a request, unless it is a proposal or changes nothing.
+    pub(super) fn check_request(&self, cx: &Context, request: &Request) -> Result<(), Rejection> {
+        self.check_gives_way(cx).or_else(|rejection| if is_change(request) { Err(rejection) } else { Ok(()) })
     }
 }
 
@@ -229,23 +311,36 @@ impl Part for OtherClusters {
     /// Forgets the nodes that have become members. One with other founders counts until its greeting says otherwise.
     fn handle_membership(&mut self, cx: &mut Context) {
         let Some(members) = cx.membership() else { return };
-        self.unknown_leaders.retain(|node, _| !members.contains(*node));
-        let has_joined = |node: &NodeId, stranger: &ForeignNode| {
-            members.contains(*node) && matches!(stranger, ForeignNode::SameFounders { is_older: true, .. })
-        };
-        self.met.retain(|node, stranger| !has_joined(node, stranger));
+        self.unknown_leaders.retain(|node, _| !members.has_known(*node));
+        self.met
+            .retain(|node, stranger| !(members.has_known(*node) && matches!(stranger, ForeignNode::Older)));
     }
 
     /// Repeats the exchange with other clusters after a change of leader.
     ///
     /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        self.unknown_leaders.clear();
+        for trial in self.unknown_leaders.values_mut() {
+            trial.ends_at = cx.now + cx.election_timeout() * TRIAL_FACTOR;
+        }
         let met: Vec<NodeId> = self.met.keys().copied().collect();
         for node in met {
             tell_time(cx, node);
             report_to_leader(cx, node);
         }
+    }
+}
+
+/// Tells the leader of an older cluster, and the members of this one, that this cluster yields to it.
+fn announce_verdict(cx: &mut Context, older: NodeId) {
+    let own = cx.config.id;
+    cx.links.extend_temporary_peer(older, cx.now);
+    let reason = "this node leads another cluster of the same name".to_owned();
+    let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
+    cx.send_to(older, Message::Notice { to: older, token: UNCLAIMED, notice });
+    let members = cx.membership().into_iter().flat_map(raft::Membership::members);
+    for member in members.filter(|member| *member != own).collect::<Vec<NodeId>>() {
+        cx.send_to(member, extension::message(cx.call_id(0), [ControlEntry::OlderCluster(older)]));
     }
 }
 
@@ -274,7 +369,8 @@ fn tell_time(cx: &mut Context, to: NodeId) {
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
 fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
     match stranger {
-        ForeignNode::SameFounders { is_older, until } => (cx.now < *until).then_some(*is_older),
+        ForeignNode::Older => Some(true),
+        ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherFounders(founders, time) => {
             let (time, heard) = (*time).filter(|_| cx.leads())?;
             let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());

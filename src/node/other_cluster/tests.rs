@@ -4,13 +4,14 @@ use core::time::Duration;
 
 use super::super::tests::{elected, formed, hear, id, leader, messages, replies, settle, start};
 use super::*;
+use crate::application::access::{Change, Revocation};
 use crate::application::kv::KeyValue;
 use crate::base::id::{LogIndex, RequestId, Term};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::catch_up;
 use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
-use crate::raft::Message as RaftMessage;
+use crate::raft::{Message as RaftMessage, Step};
 
 fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
     node.handle(node.cx.now, Input::Message { from: id(from), message });
@@ -50,22 +51,83 @@ fn answer_of(founders: &[u64]) -> Message {
     Message::Formation(crate::formation::Message::Answer { standing, names: None })
 }
 
+/// Lets a node speak as a leader for five seconds. Returns what node 1 does in response.
+fn keeps_leading(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
+    let heartbeat = |_| {
+        pass(node, 100);
+        leads(node, from)
+    };
+    (0..50).flat_map(heartbeat).collect()
+}
+
+fn yields_to(member: u64) -> [(u64, Reply); 1] {
+    [(1, Reply::Rejected(Rejection::YoungerCluster { member: id(member) }))]
+}
+
 #[test]
 fn leader_does_not_follow_unknown_leader_and_yields_to_its_cluster() {
     let mut node = established();
     leads(&mut node, 9);
     assert!(node.cx.leads(), "it has a majority, and knows every member");
-    assert_eq!(write(&mut node), [], "that may be over in a moment");
-    pass(&mut node, 5000);
-    let told = leads(&mut node, 9);
+    assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::Busy))], "that may be over in a moment");
+    let told = keeps_leading(&mut node, 9);
     let is_told = |message: &&Message| matches!(message, Message::Notice { to, .. } if *to == id(9));
     assert!(messages(&told).iter().any(is_told), "{told:?}");
     let refusal = node.status().refusal;
     assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
-    let refused = Reply::Rejected(Rejection::YoungerCluster { member: id(9) });
-    assert_eq!(write(&mut node), [(1, refused)]);
-    pass(&mut node, 11_000);
-    assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]), "the other one is gone");
+    assert_eq!(write(&mut node), yields_to(9));
+}
+
+#[test]
+fn younger_cluster_keeps_yielding_whether_the_older_one_sends_or_not() {
+    let mut node = established();
+    keeps_leading(&mut node, 9);
+    for _ in 0..400 {
+        pass(&mut node, 100);
+        leads(&mut node, 9);
+        assert_eq!(write(&mut node), yields_to(9));
+    }
+    pass(&mut node, 120_000);
+    assert_eq!(write(&mut node), yields_to(9));
+}
+
+#[test]
+fn younger_cluster_changes_neither_its_policy_nor_its_members() {
+    let mut node = established();
+    keeps_leading(&mut node, 9);
+    let revocation = Change::Revoke(Revocation::Name("billing".parse().unwrap()));
+    let changes =
+        [NodeRequest::ChangePolicy(revocation).into(), Request::ChangeMembers(vec![Step::Demote(id(2))])];
+    for request in changes {
+        node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+        assert_eq!(replies(settle(&mut node)), yields_to(9));
+    }
+}
+
+#[test]
+fn follower_adopts_the_verdict_of_its_leader() {
+    let mut leader = established();
+    let told = keeps_leading(&mut leader, 9);
+    let verdict = extension::message(leader.cx.call_id(0), [ControlEntry::OlderCluster(id(9))]);
+    assert!(told.contains(&Output::Send { to: Peer::Node(id(2)), message: verdict }), "{told:?}");
+
+    let mut follower = start(formed(), Instant::ORIGIN);
+    settle(&mut follower);
+    hear(&mut follower, 2, Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() });
+    let call = CallId { node: id(2), ..leader.cx.call_id(0) };
+    says(&mut follower, 2, extension::message(call, [ControlEntry::OlderCluster(id(9))]));
+    let refusal = follower.status().refusal;
+    assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
+}
+
+#[test]
+fn two_messages_of_a_deposed_leader_around_a_pause_are_no_evidence() {
+    let mut node = established();
+    for _ in 0..2 {
+        leads(&mut node, 9);
+        pass(&mut node, 5000);
+    }
+    assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]));
 }
 
 #[test]
@@ -150,10 +212,10 @@ fn earlier_release_drops_cluster_time_message() {
 #[test]
 fn a_malformed_message_is_no_evidence_of_another_leader() {
     let mut node = established();
-    for _ in 0..2 {
+    for _ in 0..50 {
         let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
         says(&mut node, 9, Message::Raft(RaftMessage { to: id(1), term: Term::new(0), body }));
-        pass(&mut node, 5000);
+        pass(&mut node, 100);
     }
     assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]));
 }

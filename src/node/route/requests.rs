@@ -34,7 +34,8 @@ impl<S: StateMachine> Node<S> {
             return self.queue_question(id, ReadRequest::State(query));
         }
         let sender = self.cx.access.sender_of(from);
-        match check_sender(&self.cx, &sender, Rank::needed_for(&request)) {
+        let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
+        match allowed.and_then(|()| self.state.other_clusters.check_request(&self.cx, &request)) {
             Ok(()) => self.serve_request(id, sender, request),
             Err(rejection) => self.cx.refuse_request(id, rejection),
         }

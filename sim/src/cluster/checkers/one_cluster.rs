@@ -9,8 +9,10 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::node::{Reply, WriteBatch};
+use rivven_cluster::partition::replicas::io::Answer;
 
 use super::{Rule, Verdict, broken};
+use crate::cluster::observe::questions::answers;
 
 /// Remembers which nodes have founded which cluster.
 #[derive(Clone, Default)]
@@ -67,8 +69,7 @@ impl OneCluster {
 
     /// Checks the answer of `node` to a request.
     pub fn answers(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
-        let is_write = matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. });
-        if self.elsewhere.is_empty() || !is_write || now < self.excused_until {
+        if self.elsewhere.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
             return Ok(());
         }
         if self.is_elsewhere(node) {
@@ -84,6 +85,11 @@ impl OneCluster {
             }
         }
     }
+}
+
+fn acknowledges_write(reply: &Reply) -> bool {
+    matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. })
+        || answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ impl<'a> Plan<'a> {
         (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
         self.shape.rest = None;
         self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
-        self.add(begins, begins + 13_000, Fault::SplitBrain { node: 1 });
+        self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: 1 });
     }
 
     pub(super) fn two_names(&mut self) {

@@ -24,8 +24,8 @@ use crate::kit::runtime::choice::Draw;
 const INTERVAL: u64 = 150 * MILLISECOND;
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
 const LEAVING: u64 = 200 * MILLISECOND;
-/// Time before the end of a split brain in which only one cluster may acknowledge writes, in milliseconds.
-const RESOLVED: u64 = 3000;
+/// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
+const RESOLVED_AFTER: u64 = 10_000;
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
@@ -51,7 +51,7 @@ impl<A: Application> World<A> {
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
                 let window = self.scenario.faults[place].clone();
-                self.checkers.splits(Duration::from_millis(window.ends.saturating_sub(RESOLVED)));
+                self.checkers.splits(Duration::from_millis(window.begins + RESOLVED_AFTER));
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
