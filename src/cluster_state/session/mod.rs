@@ -258,6 +258,13 @@ pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
     Bytes::from(codec::encode(&Record::Time(time)))
 }
 
+/// Returns whether a log entry fires the state machine's timer.
+#[must_use]
+#[doc(hidden)]
+pub fn is_timer(entry: &[u8]) -> bool {
+    ControlEntry::read(entry) == Some(ControlEntry::Timer)
+}
+
 /// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {

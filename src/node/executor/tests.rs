@@ -29,6 +29,8 @@ struct Text {
     binary: Binary,
     text: String,
     alarm: Option<Duration>,
+    /// Time after which the alarm rings again.
+    period: Option<Duration>,
 }
 
 impl StateMachine for Text {
@@ -41,6 +43,7 @@ impl StateMachine for Text {
             (b"poison", Binary::PanicsAtPoison) => panic!("division by zero"),
             (b"poison", Binary::FailsAtPoison) => return Err(ApplyError::new("division by zero")),
             (b"alarm", _) => self.alarm = Some(context.time + 30 * SECOND),
+            (b"repeat", _) => (self.alarm, self.period) = (Some(context.time), Some(SECOND / 10)),
             _ => self.text.push_str(str::from_utf8(command).unwrap()),
         }
         Ok(Bytes::new())
@@ -51,7 +54,7 @@ impl StateMachine for Text {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.alarm = None;
+        self.alarm = self.period.map(|period| context.time + period);
         self.text.push_str(&format!("rung at {}", context.index));
     }
 
@@ -311,6 +314,42 @@ fn a_timer_fires_at_one_index_on_all_nodes_although_its_leader_has_stopped() {
     let rung = read(&mut cluster, first, "");
     assert!(rung.starts_with("rung at "), "{rung}");
     assert!(cluster.nodes.values().all(|node| node.state_machine().text == rung));
+}
+
+/// Lets each executor carry out one order. Each time that the alarm rings takes two seconds.
+fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
+    let rings = |cluster: &Cluster<Text>| {
+        let texts = cluster.nodes.values().map(|node| &node.state_machine().text);
+        u32::try_from(texts.map(|text| text.matches("rung").count()).max().unwrap()).unwrap()
+    };
+    let before = rings(cluster);
+    let results: Vec<_> = cluster
+        .nodes
+        .iter_mut()
+        .filter_map(|(number, node)| Some((*number, node.execute(|| true)?)))
+        .collect();
+    cluster.pass(SECOND / 100 + 2 * SECOND * (rings(cluster) - before));
+    results.into_iter().for_each(|(node, result)| cluster.input(node, result));
+    cluster.settle();
+}
+
+#[test]
+fn a_timer_that_runs_longer_than_its_period_takes_turns_with_requests() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    let requests = [command("x"), Request::Query { query: Bytes::new() }];
+    for request in [command("repeat")].into_iter().chain(requests.into_iter().cycle().take(20)) {
+        let sent = cluster.now;
+        send(&mut cluster, leader, request);
+        while cluster.replies.is_empty() {
+            execute_slow_alarms(&mut cluster);
+        }
+        let (_, reply) = cluster.replies.pop().unwrap();
+        assert!(matches!(reply, Reply::Done { .. } | Reply::Answer { .. }), "{reply:?}");
+        assert!(cluster.now < sent + 5 * SECOND, "it has waited for more than two alarms");
+        (0..5).for_each(|_| execute_slow_alarms(&mut cluster));
+    }
+    assert!(cluster.nodes[&leader].state_machine().text.matches("rung").count() >= 10);
 }
 
 #[test]

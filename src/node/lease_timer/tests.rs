@@ -85,18 +85,16 @@ fn mass_session_expiry_is_split_across_entries() {
 }
 
 #[test]
-fn uncommitted_expiry_entry_is_retried_only_after_election_timeout() {
+fn uncommitted_expiry_entry_is_not_repeated() {
     let mut node = leader(LEASES);
     open_session(&mut node);
     let (_, last) = progress(&node);
     let patience = node.cx.config.timing.election_timeout.end;
     pass(&mut node, LIFETIME - patience / 5, store);
-    pass(&mut node, patience, answer_heartbeat);
+    pass(&mut node, patience * 5, answer_heartbeat);
     assert_eq!(progress(&node), (1, last + 1));
-    pass(&mut node, patience, answer_heartbeat);
-    assert_eq!(progress(&node), (1, last + 2));
     pass(&mut node, LIFETIME, store);
-    assert_eq!(progress(&node), (0, last + 2));
+    assert_eq!(progress(&node), (0, last + 1));
 }
 
 #[test]

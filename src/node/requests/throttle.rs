@@ -99,6 +99,12 @@ impl Throttle {
         Some((id, submitted))
     }
 
+    /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
+    /// only while a majority keeps up.
+    pub(in crate::node) fn is_turn_of_timer(&self, cx: &Context, due_since: Instant) -> bool {
+        self.held.front().is_none_or(|(since, ..)| *since > due_since) && self.majority_keeps_up(cx)
+    }
+
     /// Takes a command that has waited too long, or any command if `is_final`.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_final: bool) -> Option<RequestId> {
         self.held.pop_front_if(|(since, ..)| is_final || *since + WAIT_MAX <= now).map(|(_, id, _)| id)
@@ -110,8 +116,8 @@ impl Throttle {
 
     /// Returns the time at which a command is rejected, or a report expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let (since, ..) = self.held.front()?;
-        self.behind.values().copied().chain([*since + WAIT_MAX]).min()
+        let rejects_at = self.held.front().map(|(since, ..)| *since + WAIT_MAX);
+        self.behind.values().copied().chain(rejects_at).min()
     }
 
     pub(super) fn forget_reports(&mut self, now: Instant) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
-use crate::cluster_state::session::{Applied, SESSIONS_END};
+use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
 use crate::node::executor::task::Task;
 use crate::node::executor::{ExecutorCommand, ReadOnlyCall};
 use crate::node::extension::NodeRequest;
@@ -158,7 +158,7 @@ impl<S: StateMachine> Node<S> {
         Some(match self.state.executor.order()? {
             ExecutorCommand::Apply => Task::Apply {
                 rehearsal: self.cx.cluster_state.rehearsal(),
-                entries: self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX)),
+                entries: apart_from_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
                 watched: self.host.watched(self.cx.applied),
             },
             ExecutorCommand::Inquire(queued) => Task::Inquire {
@@ -234,4 +234,13 @@ impl<S: StateMachine> Node<S> {
             self.cx.handle_raft(raft::Input::HandOver(successor));
         }
     }
+}
+
+/// Keeps the entries before the first timer, or else that timer alone. The commands before a slow timer are then answered
+/// before it runs, and its time does not count as theirs.
+fn apart_from_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
+    if let Some(place) = entries.iter().position(|entry| entry.command().is_some_and(|it| is_timer(it))) {
+        entries.truncate(place.max(1));
+    }
+    entries
 }

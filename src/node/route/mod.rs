@@ -44,6 +44,7 @@ impl<S: StateMachine> Node<S> {
             self.host.authorize(permissions, ClientPayload::Command(command))
         };
         self.state.proposals.propose_queued(&mut self.cx, authorize);
+        self.state.lease_timer.fire_in_turn(&mut self.cx, &self.state.proposals.throttle);
         self.state.forwards.send(&mut self.cx);
         self.begin_reads();
         while let Some(output) = self.cx.formation.poll() {
@@ -343,6 +344,9 @@ impl<S: StateMachine> Node<S> {
                 state.programs.meet(cx, call, (rules, initial), asks);
             }
             [Some(ControlEntry::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
+            [Some(ControlEntry::OlderCluster(leader)), _] => {
+                state.other_clusters.hear_verdict(cx, call.node, leader)
+            }
             _ => state.other_clusters.hear_time(cx, call.node, reply),
         }
     }

@@ -1,15 +1,15 @@
 //! (Ours) A slow or failing state machine costs its cluster as little as possible.
 //!
-//! A leader whose state machine is behind appends no further command. A node that cannot restore a snapshot does not take
-//! the next one at once.
+//! A leader whose state machine is behind appends no further command, and no leader appends a timer before it has applied
+//! the previous one. A node that cannot restore a snapshot does not take the next one at once.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Event, Message, Node, Output};
-use rivven_cluster::raft::{self, Body, Entry};
-use rivven_cluster::session::command_in;
+use rivven_cluster::raft::{self, Body, Entry, Position, Role};
+use rivven_cluster::session::{command_in, is_timer};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
@@ -33,6 +33,10 @@ struct Process {
     last: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
     appended: Option<LogIndex>,
+    /// The last timer that the node has written to its log.
+    timer: Option<Position>,
+    /// The timer before it, if the last one was written in this step.
+    previous_timer: Option<Position>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
     failed_at: Option<Instant>,
@@ -65,6 +69,10 @@ impl Machines {
                     .is_some_and(|(_, command)| !command.is_empty())
             };
             process.appended = entries.iter().filter(is_new).find(is_command).map(|entry| entry.at.index);
+        } else if let Output::Write(batch) = output {
+            for entry in batch.entries.iter().filter(|entry| entry.command().is_some_and(|it| is_timer(it))) {
+                process.previous_timer = process.timer.replace(entry.at);
+            }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
             process.has_failed_to_restore |= reason.contains(INJECTED);
         }
@@ -83,6 +91,7 @@ impl Machines {
                 format!("node {node} fails to restore one snapshot right after another"),
             );
         }
+        process.judge_timers(node, machine)?;
         let Some(index) = process.appended.take().filter(|_| machine.pending_order().is_some()) else {
             return Ok(());
         };
@@ -92,6 +101,24 @@ impl Machines {
                 Rule::Resources,
                 format!("node {node} appends a command at {index} while it is {lag:?} behind"),
             );
+        }
+        Ok(())
+    }
+}
+
+impl Process {
+    /// Checks that a leader has applied its previous timer if it has written another one in this step.
+    fn judge_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
+        let (Some(previous), Some(standing), Some(indexes)) =
+            (self.previous_timer.take(), machine.standing(), machine.indexes())
+        else {
+            return Ok(());
+        };
+        if standing.role == Role::Leader && previous.term == standing.term && previous.index > indexes.applied
+        {
+            let what =
+                format!("node {node} appends a timer before it has applied the one at {}", previous.index);
+            return broken(Rule::Resources, what);
         }
         Ok(())
     }
