@@ -1,10 +1,12 @@
 //! `member`, `transfer` and `leave`: Raft membership changes and leadership transfer.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use rivven_cluster::Client;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{MemberStatus, Members, Part, PendingJoin};
-use rivven_cluster::raft::Step;
+use rivven_cluster::raft::{Change, Step};
 use serde::Serialize;
 
 use crate::access::{Access, id};
@@ -65,6 +67,9 @@ enum Action {
         nodes: Vec<u64>,
     },
     /// Remove members permanently; their IDs cannot be reused. Needs an operator certificate.
+    ///
+    /// A running node that has the only complete copy of a partition is not removed: drain it first. A node that is down
+    /// is removed, with a warning that names such partitions.
     Remove {
         #[command(flatten)]
         access: Access,
@@ -97,7 +102,8 @@ pub struct TransferOptions {
 
 /// Remove a node from its cluster permanently, using its own certificate.
 ///
-/// Removes the node that the configuration file describes. Its process then exits by itself.
+/// Removes the node that the configuration file describes. Its process then exits by itself. Drain it first if it has
+/// the only complete copy of a partition.
 #[derive(clap::Args)]
 pub struct LeaveOptions {
     /// Configuration file of the node that leaves.
@@ -125,10 +131,34 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
         Action::Remove { access, nodes } => (access, steps(nodes, Step::Remove)?),
     };
     let client = access.as_operator().client()?;
-    let members = client.change_members(steps).await?;
+    let members = change(&client, steps).await?;
     client.close();
     print(&members);
     Ok(())
+}
+
+/// Changes the members, and warns of the partitions that the removed ones take with them.
+async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
+    let leavers: Vec<NodeId> = Change::Steps(steps.clone()).leavers().collect();
+    // A node that has removed itself may no longer read the metadata. If this read fails, the change reports the reason.
+    let before = if leavers.is_empty() { None } else { client.metadata().await.ok() };
+    let members = client.change_members(steps).await?;
+    let Some((_, metadata)) = before else { return Ok(members) };
+    let stays = |node: NodeId| members.members.iter().any(|member| member.node == node);
+    for node in leavers {
+        let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (topic, number) in metadata.partitions_lost_with(node, stays) {
+            topics.entry(topic).or_default().push(number.to_string());
+        }
+        for (topic, numbers) in topics {
+            eprintln!(
+                "warning: no member but node {node} had a complete copy of these partitions of topic {topic:?}: {}; they have \
+                 no leader until you run `topic elect {topic} --unsafe`",
+                numbers.join(", ")
+            );
+        }
+    }
+    Ok(members)
 }
 
 /// The output of `member list --json`.
@@ -188,7 +218,7 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let access = Access { config: options.config.clone(), operator: None };
     let (settings, _) = settings(&options.config)?;
     let client = access.client()?;
-    let members = client.change_members(vec![Step::Remove(settings.node_id)]).await?;
+    let members = change(&client, vec![Step::Remove(settings.node_id)]).await?;
     client.close();
     println!("node {} has left the cluster; its id must not be used again", settings.node_id);
     print(&members);

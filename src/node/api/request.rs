@@ -339,6 +339,11 @@ pub enum Rejection {
     #[error("access denied: {0}")]
     #[doc(alias = "PermissionDenied")]
     Denied(String),
+    /// The change would remove a running node that has the only complete copy of a partition. Names the node and the partition.
+    ///
+    /// Drain the node first, or delete the topic. A node that is down can always be removed.
+    #[error("the removal would lose records: {0}")]
+    OnlyCopy(String),
 }
 
 impl From<Denial> for Rejection {
@@ -364,6 +369,7 @@ pub(crate) mod rejection {
 
     const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
     const DENIED: &str = "access denied: ";
+    const ONLY_COPY: &str = "the removal would lose records: ";
 
     /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
     pub(in crate::node) fn disk_full() -> Rejection {
@@ -373,11 +379,16 @@ pub(crate) mod rejection {
     /// Returns the rejection that a released variant carries, or else that variant.
     pub(crate) fn carried(rejection: Rejection) -> Rejection {
         let Rejection::NotRecorded(text) = &rejection else { return rejection };
-        match (text.strip_prefix(QUERY_PANICKED), text.strip_prefix(DENIED)) {
-            (Some(text), _) => Rejection::QueryPanicked(text.to_owned()),
-            (_, Some(text)) => Rejection::Denied(text.to_owned()),
-            (None, None) if rejection == disk_full() => Rejection::DiskFull,
-            (None, None) => rejection,
+        if let Some(text) = text.strip_prefix(QUERY_PANICKED) {
+            Rejection::QueryPanicked(text.to_owned())
+        } else if let Some(text) = text.strip_prefix(DENIED) {
+            Rejection::Denied(text.to_owned())
+        } else if let Some(text) = text.strip_prefix(ONLY_COPY) {
+            Rejection::OnlyCopy(text.to_owned())
+        } else if rejection == disk_full() {
+            Rejection::DiskFull
+        } else {
+            rejection
         }
     }
 
@@ -389,6 +400,8 @@ pub(crate) mod rejection {
             (QUERY_PANICKED, text)
         } else if let Rejection::Denied(text) = rejection {
             (DENIED, text)
+        } else if let Rejection::OnlyCopy(text) = rejection {
+            (ONLY_COPY, text)
         } else {
             return rejection.serialize(serializer);
         };

@@ -83,7 +83,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails like [`Client::add_member`].
+    /// Returns [`Rejection::OnlyCopy`] after the client's timeout if a node to be removed keeps running with the only complete
+    /// copy of a partition. Otherwise fails like [`Client::add_member`].
     pub async fn change_members(&self, steps: Vec<Step>) -> Result<Members, ClientError> {
         let is_done =
             |members: &Members| !members.is_joint && steps.iter().all(|step| is_in_effect(members, *step));
@@ -137,9 +138,14 @@ impl Client {
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
+            // The leader takes a node that has just stopped for a running one.
             let passes = matches!(
                 refused,
-                None | Some(Rejection::Change(ChangeError::UnderWay) | Rejection::NotCaughtUp(_))
+                None | Some(
+                    Rejection::Change(ChangeError::UnderWay)
+                        | Rejection::NotCaughtUp(_)
+                        | Rejection::OnlyCopy(_)
+                )
             );
             let now = self.members().await?;
             match refused {

@@ -12,7 +12,7 @@ use crate::support::{Nodes, rivven, text};
 const PROGRAM: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 
 impl Nodes {
-    fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
 

@@ -7,6 +7,7 @@ use serde_json::Value;
 mod access;
 mod backups;
 mod lines;
+mod lost_nodes;
 #[cfg(target_os = "linux")]
 mod memory;
 mod offline;

@@ -10,6 +10,9 @@
 //! that were active recently must be a majority of the old membership and of the new one. A leader never promotes a
 //! silent learner, which would only add another missing voter.
 //!
+//! No running member is removed while it has the only complete copy of a partition. An operator may remove a silent one,
+//! which may be lost. The leader itself only takes its vote, because the member may return.
+//!
 //! A new learner has *caught up* when it needed less than an election timeout to receive everything that was in the
 //! log at the start of that time (Raft thesis §4.2.1). A leader that is to be removed or demoted transfers its
 //! leadership first (§4.2.2, §3.10). It selects a voter that stays, because one that is to leave as well would have
@@ -152,7 +155,8 @@ impl MemberTracker {
         };
         let dead = membership.voters().iter().find(silent).filter(|_| !patience.is_zero())?;
         let standby = self.ready_learner(cx, false)?;
-        let change = Change::Steps(vec![Step::Promote(standby), Step::Remove(*dead)]);
+        let step = if has_last_copy(cx, *dead) { Step::Demote(*dead) } else { Step::Remove(*dead) };
+        let change = Change::Steps(vec![Step::Promote(standby), step]);
         self.preserves_quorum(cx, &change).then_some(change)
     }
 
@@ -248,10 +252,26 @@ impl MemberTracker {
         if !self.have_quorum(cx, raft.membership(), &next) {
             return Err(Rejection::NoMajority);
         }
+        self.check_copies(cx, change, &next)?;
         // If all remaining members are still learners, none of them could take over. Then the leader completes the
         // change itself, and steps down when it is removed (Raft thesis §4.2.2).
         if !next.voters().contains(&cx.config.id) && self.best_successor(cx, &next).is_some() {
             return Err(Rejection::HandingOver);
+        }
+        Ok(())
+    }
+
+    /// Checks that a change removes no active member with a partition of which no member of `next` has a complete copy.
+    fn check_copies(&self, cx: &Context, change: &Change, next: &Membership) -> Result<(), Rejection> {
+        let (active, metadata) = (self.active_members(cx), cx.metadata());
+        let stays = |node: NodeId| next.contains(node) && !next.removed().contains(&node);
+        for node in change.leavers().filter(|node| active.contains(node)) {
+            if let Some((topic, number)) = metadata.partitions_lost_with(node, stays).next() {
+                return Err(Rejection::OnlyCopy(format!(
+                    "node {node} is running, and has the only complete copy of partition {number} of topic {topic:?}; drain it \
+                     first with `node drain {node}`, or delete the topic"
+                )));
+            }
         }
         Ok(())
     }

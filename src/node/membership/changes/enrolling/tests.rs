@@ -274,6 +274,47 @@ fn predecessor_with_only_copy_of_a_partition_loses_its_other_replicas() {
 }
 
 #[test]
+fn node_with_only_copy_of_a_partition_is_removed_only_while_it_is_down() {
+    let mut cluster = with_replicas();
+    let holder = if cluster.leader() == 3 { 2 } else { 3 };
+    create_topic(&mut cluster, "scratch", &[holder]);
+    let removal = Request::ChangeMembers(vec![Step::Remove(id(holder))]);
+    for caller in [Caller::Operator, Caller::Node(id(holder))] {
+        let reply = cluster.ask(cluster.leader(), caller, removal.clone());
+        let Reply::Rejected(Rejection::OnlyCopy(reason)) = reply else { panic!("{reply:?}") };
+        assert!(reason.contains("partition 0 of topic \"scratch\""), "{reason}");
+    }
+    cluster.stop(holder);
+    cluster.pass(SECOND * 3);
+    cluster.ask(cluster.leader(), Caller::Operator, removal);
+    assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&id(holder)));
+}
+
+#[test]
+fn all_nodes_with_copies_of_a_partition_are_not_removed_together() {
+    let mut cluster = with_replicas();
+    let others: Vec<u64> = (1..=3).filter(|node| *node != cluster.leader()).collect();
+    create_topic(&mut cluster, "pair", &others);
+    let removal = Request::ChangeMembers(others.iter().map(|node| Step::Remove(id(*node))).collect());
+    let reply = cluster.ask(cluster.leader(), Caller::Operator, removal);
+    assert!(matches!(reply, Reply::Rejected(Rejection::OnlyCopy(_))), "{reply:?}");
+}
+
+#[test]
+fn standby_takes_only_the_vote_of_a_node_with_only_copy_of_a_partition() {
+    let mut cluster = Cluster::new(3, Limits { replace_after: SECOND * 10, ..Limits::default() }, ());
+    (1..=4).for_each(|node| start_with_replicas(&mut cluster, node));
+    cluster.pass(SECOND * 15);
+    cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(4))]));
+    let holder = if cluster.leader() == 3 { 2 } else { 3 };
+    create_topic(&mut cluster, "scratch", &[holder]);
+    cluster.stop(holder);
+    cluster.pass(SECOND * 30);
+    assert!(voters(&cluster).contains(&4));
+    assert!(cluster.nodes[&1].membership().unwrap().learners().contains(&id(holder)));
+}
+
+#[test]
 fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
     let mut cluster = with_replicas();
     let former = if cluster.leader() == 3 { 2 } else { 3 };

@@ -1,0 +1,49 @@
+//! Commands say so when records are out of reach because a node is down, or would be lost with it.
+
+use crate::commands::succeeded;
+use crate::partitions_cli::{active, fed, looks};
+use crate::support::{Nodes, rivven, text};
+
+const TWO_REPLICAS: &str =
+    "  partitioning: {replication_factor: 2, fence_delay_ms: 2000, unfence_hold_ms: 1000}\n";
+const RECORDS: usize = 60;
+
+fn with_records(replicas: &str) -> Nodes {
+    let nodes = Nodes::start(TWO_REPLICAS);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "3", "--replicas", replicas], 1);
+    fed(&["produce", "orders", "--config", &nodes.config(1)], &"record\n".repeat(RECORDS));
+    nodes
+}
+
+/// Whether a follower learns of the last commit before the crash is a race, so both results are correct.
+#[test]
+fn consume_and_backup_get_all_acknowledged_records_of_a_crashed_leader_or_fail() {
+    let mut nodes = with_records("2");
+    nodes.kill(3);
+    nodes.until(&["topic", "describe", "orders"], 1, |topic| looks(topic).0[..2].iter().sum::<usize>() == 3);
+    let consumed = rivven(&["consume", "orders", "--config", &nodes.config(1)]);
+    if consumed.status.success() {
+        assert_eq!(text(&consumed.stdout).lines().count(), RECORDS);
+    } else {
+        assert!(text(&consumed.stderr).contains("does not know the high watermark"), "{consumed:?}");
+    }
+    let saved = nodes.operate(&["backup", "--out", &nodes.path("backup")], 1);
+    assert_eq!(saved.status.success(), consumed.status.success(), "{saved:?}");
+    nodes.run(3);
+    nodes.until(&["topic", "describe", "orders"], 1, |topic| looks(topic).1 == 6);
+    assert_eq!(nodes.shown(&["consume", "orders"], 1).lines().count(), RECORDS);
+}
+
+#[test]
+fn only_copy_is_removed_only_with_a_node_that_is_down_and_with_a_warning() {
+    let mut nodes = with_records("1");
+    let refused = nodes.operate(&["member", "remove", "3"], 1);
+    assert!(!refused.status.success() && text(&refused.stderr).contains("node drain 3"), "{refused:?}");
+    assert_eq!(nodes.shown(&["consume", "orders"], 1).lines().count(), RECORDS);
+
+    nodes.kill(3);
+    let removed = nodes.operate(&["member", "remove", "3"], 1);
+    succeeded(&removed);
+    assert!(text(&removed.stderr).contains("these partitions of topic \"orders\": "), "{removed:?}");
+}
