@@ -119,6 +119,8 @@ pub struct Call {
     has_followed: bool,
     /// Number of nodes that did not accept the client's certificate.
     refusals: usize,
+    /// Whether any node has accepted it.
+    was_accepted: bool,
     /// Whether the request has a command for the state machine.
     has_command: bool,
     until: Instant,
@@ -159,6 +161,7 @@ impl Call {
             has_stayed: false,
             has_followed: false,
             refusals: 0,
+            was_accepted: false,
             has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
             until,
             began: None,
@@ -189,6 +192,10 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
+        if outcome.is_ok() {
+            self.was_accepted = true;
+            nodes.set_refused(false);
+        }
         let (why, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => return self.rejected(now, carried(rejection), address, nodes),
             Ok(Reply::Unknown) => {
@@ -226,7 +233,11 @@ impl Call {
             Some(before) => before,
             None => reason_at(address, &why),
         };
-        if self.attempts.failed(why, may_have_happened) && self.refusals < nodes.count() {
+        let is_refused = self.refusals >= nodes.count();
+        if is_refused && !self.was_accepted {
+            nodes.set_refused(true);
+        }
+        if self.attempts.failed(why, may_have_happened) && !is_refused {
             Next::Pause
         } else {
             Next::Done(Err(self.give_up()))

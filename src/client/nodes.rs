@@ -44,6 +44,8 @@ pub struct Nodes {
     avoided: BTreeMap<PeerName, Instant>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
+    /// Whether the last request has ended because all nodes that it reached have rejected the client's certificate.
+    is_refused: bool,
 }
 
 impl Nodes {
@@ -61,6 +63,7 @@ impl Nodes {
             next: 0,
             avoided,
             out_of_service,
+            is_refused: false,
         }
     }
 
@@ -97,6 +100,16 @@ impl Nodes {
     /// Sets the node that gets the next request; `None` selects the next address.
     pub fn prefer(&mut self, address: Option<PeerName>) {
         self.preferred = address;
+    }
+
+    /// Returns whether the client has lost its access: its last request was refused by all nodes that it reached.
+    #[cfg(any(test, feature = "quic-core"))]
+    pub(crate) fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
+    pub(super) fn set_refused(&mut self, is_refused: bool) {
+        self.is_refused = is_refused;
     }
 
     /// Returns the number of addresses.
@@ -180,6 +193,7 @@ impl Nodes {
             | Rejection::DiskFull
             | Rejection::QueryPanicked(_)
             | Rejection::Denied(_)
+            | Rejection::OnlyCopy(_)
             | Rejection::NoSuccessor
             | Rejection::StillLeads => return false,
         }

@@ -154,6 +154,12 @@ impl Numbers {
         self.time.end();
     }
 
+    /// Records that the lease is lost, although the session may still be open.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn abandon(&mut self) {
+        self.time.end();
+    }
+
     /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
     #[cfg(feature = "quic-core")]
     pub(crate) fn is_finished(&self) -> bool {

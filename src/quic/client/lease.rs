@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
+use crate::node::Rejection;
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
 
@@ -35,7 +36,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// # Losing a lease
 ///
 /// The client renews an idle lease after a quarter of its lifetime. It considers the lease lost when 90% of the
-/// lifetime has passed since it sent the last acknowledged renewal or command, which is before the cluster expires it.
+/// lifetime has passed since it sent the last acknowledged renewal or command, which is before the cluster expires it. It
+/// is also lost as soon as a renewal fails because the client's certificate is revoked or no longer valid.
 /// [`lost`](Self::lost) then completes, and you must stop the work that the lease protects. A lost lease never
 /// recovers; create a new one.
 ///
@@ -131,8 +133,10 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
             continue;
         }
         let deadline = client.wake_at(until.min(client.now() + time.patience()));
-        match timeout_at(deadline, session.renew_lease()).await {
+        let renewed = timeout_at(deadline, session.renew_lease()).await;
+        match renewed.map(|renewed| renewed.map_err(|error| client.denied_if_refused(error))) {
             Ok(Ok(())) => {}
+            Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(PAUSE).await,
             // The node may be gone, which its connection shows only later.
             Err(_) => client.prefer(None),

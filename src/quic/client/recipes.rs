@@ -102,7 +102,7 @@ impl LockGuard {
         &self.lease
     }
 
-    /// Waits until the lock is lost, because its lease was lost or its key was deleted.
+    /// Waits until the lock is lost: its lease was lost, its key was deleted, or the client may no longer read the key.
     ///
     /// The guard starts to watch its key one second after it was created, so it reports an earlier deletion only then.
     /// This method is cancel safe.
@@ -176,7 +176,7 @@ async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
     loop {
         let query = holding.query();
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
-        match client.ask_map_for(&query, answer).await {
+        match client.ask_map_for(&query, answer).await.map_err(|error| client.denied_if_refused(error)) {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
                 return gone.set(true);
@@ -210,7 +210,10 @@ impl Drop for QueueKeyGuard {
         // This task keeps the lease alive, so it must retry until the key is removed, the lease is lost, or that is denied.
         self.lease.runtime().spawn(async move {
             while let Err(error) = lease.session().leave(place.clone(), false).await
-                && !matches!(error, ClientError::Rejected(Rejection::Denied(_)))
+                && !matches!(
+                    lease.session().client().denied_if_refused(error),
+                    ClientError::Rejected(Rejection::Denied(_))
+                )
                 && lease.remaining().is_some()
             {
                 sleep(PAUSE).await;
@@ -233,7 +236,7 @@ impl Lease {
     /// # Errors
     ///
     /// Returns [`ClientError::LeaseLost`] if the lease is lost while waiting, and [`ClientError::NotFree`] if the
-    /// timeout of the lease expires. Otherwise fails like
+    /// timeout of the lease expires. Returns [`Rejection::Denied`] if the client loses its access while it waits. Otherwise fails like
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Lock, name, Rule::First, None).await

@@ -228,7 +228,7 @@ impl ClientSession {
             } else {
                 return Ok(());
             };
-            match answered {
+            match answered.map_err(|error| self.client.denied_if_refused(error)) {
                 // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
                     self.time()
@@ -240,6 +240,11 @@ impl ClientSession {
                 answered => answered?,
             }
         }
+    }
+
+    /// Stops relying on the session, which the client can no longer renew.
+    pub(super) fn abandon(&self) {
+        lock(&self.numbers).abandon();
     }
 
     /// Returns until when the session certainly lasts, and when it has to be renewed.

@@ -9,7 +9,7 @@ use rivven_cluster::config::ClientFile;
 
 use crate::partitions_cli::{PARTITIONING, active, fed};
 use crate::support::{Nodes, rivven, text};
-use crate::waiting::retry;
+use crate::waiting::{retry, until};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 
@@ -233,6 +233,26 @@ fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
     assert!(text(&removed.stderr).contains("node 2 was removed"), "{}", text(&removed.stderr));
     site.allows("alice.operator", "access reinstate shop.client");
     site.allows("shop.client", "kv get shop/seen");
+}
+
+#[test]
+fn revoked_client_stops_holding_and_waiting_long_before_its_lease_ends() {
+    let mut site = Site::start();
+    ["shop.client", "alice.operator"].into_iter().for_each(|name| site.issue(name));
+    let lock = "lock stock --json --ttl 1h --config shop.client.pem -- sleep 1000";
+    site.spawn(10, lock);
+    site.logs(&[10], &["held"]);
+    site.spawn(11, lock);
+    retry(|| {
+        let queue = site.allows("node", "lock stock --show");
+        if queue.lines().count() > 1 { Ok(()) } else { Err(queue) }
+    });
+    site.allows("alice.operator", "access revoke shop.client");
+    site.logs(&[10], &["\"lost\""]);
+    site.logs(&[11], &["shop.client is revoked"]);
+    for process in site.0.processes.range_mut(10..).map(|(_, process)| process) {
+        assert!(!until("the end of the client", || process.try_wait().expect("a child")).success());
+    }
 }
 
 #[test]

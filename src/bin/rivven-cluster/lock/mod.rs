@@ -278,7 +278,9 @@ async fn hold(
     let code = match (released, ended) {
         (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
             terms.report(command, &json!({ "event": "lost" }));
-            eprintln!("error: {name:?} is lost: its lease expired, or its key was deleted");
+            eprintln!(
+                "error: {name:?} is lost: its lease expired, its key was deleted, or this client has lost its access"
+            );
             LEASE_LOST
         }
         (Ok(Ok(())), Some(code)) => {
