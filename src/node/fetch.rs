@@ -17,6 +17,10 @@
 //! It still installs snapshots, which are small. A copy can be newer than its snapshot, and then lacks the answers that the
 //! sessions in between need. The node asks the leader for a later snapshot in that case, and accepts it even if its own log
 //! contains that index.
+//!
+//! A new leader may need this very node for its quorum. It learns from the node's heartbeat responses that the node's snapshot
+//! is committed, and so can apply and offer that state. If the node's copy is ahead of all that the leader knows to be
+//! committed, the leader replaces the copy by its own.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -43,6 +47,8 @@ const PARTS_PER_PIECE: u64 = 4;
 const PIECE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const TRIES_MAX: u32 = 3;
+/// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
+const STALLED_FACTOR: u32 = 4;
 
 /// The upkeep of this node's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -216,10 +222,7 @@ impl Fetch {
         self.serving.insert(from, number);
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
         let bytes = to_usize(bytes);
-        let is_latest = cx
-            .raft
-            .as_ref()
-            .is_some_and(|raft| raft.has_committed_in_its_term() && raft.indexes().commit == cx.applied);
+        let is_latest = is_latest(cx);
         run(cx, NodeRequest::Served(from), move |replica| {
             replica.serve(from, &request, bytes, is_latest).map(|piece| (NodeRequest::Served(from), piece))
         });
@@ -233,6 +236,13 @@ impl Fetch {
             send(cx, to, StateMessage::Piece(number, piece));
         }
     }
+}
+
+/// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
+fn is_latest(cx: &Context) -> bool {
+    let (Some(raft), Some((since, _))) = (&cx.raft, cx.leads_since) else { return false };
+    let is_stalled = cx.now >= since + cx.election_timeout() * STALLED_FACTOR;
+    (raft.has_committed_in_its_term() || is_stalled) && raft.indexes().commit == cx.applied
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {

@@ -330,7 +330,20 @@ impl Raft {
             return;
         }
         self.promise.renew_if_asked(self.now, self.raw.raft.term, &message);
+        self.learn_commit(&message);
         self.step(from, message);
+    }
+
+    /// Adopts the commit index of a follower that knows more than this new leader, which has every committed entry (Raft §5.4).
+    ///
+    /// Differs from Raft, whose leader learns that index only by committing an entry of its own. A follower that first needs
+    /// the leader's state at that index could never acknowledge that entry.
+    fn learn_commit(&mut self, message: &Message) {
+        let raft = &mut self.raw.raft;
+        let is_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
+        if let (Body::HeartbeatResponse { commit, .. }, true) = (&message.body, is_own_follower) {
+            raft.raft_log.commit_to(commit.value());
+        }
     }
 
     /// Returns whether every entry that was ever appended is durable, including those that were replaced since.

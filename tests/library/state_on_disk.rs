@@ -10,7 +10,10 @@ use rivven_cluster::StateMachine;
 use rivven_cluster::driver::backup::{Backup, BackupError, back_up, verify_database};
 use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _, SystemFolder, redb};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Caller, Event, Halt, Limits, NotReady, Rejection, Reply, Request, StartError};
+use rivven_cluster::node::{
+    Caller, Event, Halt, Limits, Message, NotReady, Rejection, Reply, Request, StartError,
+};
+use rivven_cluster::raft::Body;
 use rivven_cluster::session::Proposal;
 use rivven_cluster::state_machine::{Database as _, DatabaseError, StateGap, Stored};
 use rivven_cluster::wire::codec;
@@ -77,6 +80,21 @@ impl Nodes {
         self.cluster.pass(10 * SECOND);
         self.cluster.ask(node, Caller::Operator, Request::snapshot());
         self.put(2, 20);
+    }
+
+    /// Commits a command, and stops a follower that has stored it but not learned that it is committed.
+    fn put_and_stop_before_commit(&mut self, follower: u64, key: u64) {
+        let known = self.cluster.nodes[&follower].indexes().unwrap().commit;
+        self.cluster.loses = Box::new(move |to, message| {
+            let Message::Raft(message) = message else { return false };
+            let (Body::Append { commit, .. } | Body::Heartbeat { commit, .. }) = message.body else {
+                return false;
+            };
+            to == follower && commit > known
+        });
+        self.put(key, 10);
+        drop(self.cluster.stop(follower));
+        self.cluster.loses = Box::new(|_, _| false);
     }
 
     /// Returns the length of a value at one node.
@@ -153,6 +171,46 @@ fn node_without_its_state_votes_but_does_not_lead() {
     nodes.cluster.pass(30 * SECOND);
     assert!(nodes.cluster.events.contains(&(follower, Event::FetchingState(StateGap::Empty))));
     assert_eq!((nodes.cluster.leader(), nodes.length_at(follower, 24)), (other, Ok(VALUE_BYTES)));
+}
+
+#[test]
+fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
+    let mut nodes = Nodes::form(3, 0);
+    let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    drop(nodes.cluster.stop(fetching));
+    (0..25).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    nodes.put_and_stop_before_commit(other, 25);
+    nodes.start(fetching, &fetching.to_string()).unwrap();
+    nodes.cluster.ask(leader, Caller::Operator, Request::snapshot());
+    nodes.cluster.pass(5 * SECOND);
+    assert!(nodes.fetched(fetching) > Some(0));
+    drop(nodes.cluster.stop(leader));
+    nodes.start(other, &other.to_string()).unwrap();
+    nodes.cluster.pass(60 * SECOND);
+    nodes.put(26, 10);
+    assert_eq!(nodes.length_at(fetching, 25), Ok(10));
+}
+
+#[test]
+fn majority_commits_although_the_copy_of_its_fetching_node_is_ahead_of_the_new_leader() {
+    let mut nodes = Nodes::form(3, 0);
+    let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    drop(nodes.cluster.stop(fetching));
+    (0..25).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    nodes.cluster.ask(leader, Caller::Operator, Request::snapshot());
+    nodes.put_and_stop_before_commit(other, 25);
+    nodes.start(fetching, &fetching.to_string()).unwrap();
+    nodes.cluster.pass(5 * SECOND);
+    // The copy ends, but the snapshot that belongs to it never arrives.
+    nodes.cluster.loses = Box::new(|_, message| matches!(message, Message::Transfer(_)));
+    nodes.cluster.pass(40 * SECOND);
+    assert!(nodes.fetched(fetching) > Some(400_000));
+    drop(nodes.cluster.stop(leader));
+    nodes.cluster.loses = Box::new(|_, _| false);
+    nodes.start(other, &other.to_string()).unwrap();
+    nodes.cluster.pass(60 * SECOND);
+    nodes.put(26, 10);
+    assert_eq!(nodes.length_at(fetching, 25), Ok(10));
 }
 
 #[test]

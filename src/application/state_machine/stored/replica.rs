@@ -111,7 +111,7 @@ impl Replica {
         })
     }
 
-    /// Answers a request with a piece of about `bytes` bytes. `is_latest` is true if no node can be ahead of this one.
+    /// Answers a request with a piece of about `bytes` bytes. With `is_latest`, a state that is ahead of this one is replaced.
     pub(crate) fn serve(
         &self,
         to: NodeId,

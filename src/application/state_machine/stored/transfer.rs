@@ -92,7 +92,7 @@ impl Engine {
         seal(&Request { have, needs, lowest_version, offset }).into()
     }
 
-    /// Decides what a node gets, and keeps that for it. `is_latest` is true if no node can be ahead of this one.
+    /// Decides what a node gets, and keeps that for it. With `is_latest`, a state that is ahead of this one is replaced.
     pub(super) fn plan(
         &mut self,
         to: NodeId,
