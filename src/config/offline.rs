@@ -82,10 +82,9 @@ impl NodeFile {
         if let Some(folder) = self.folder_for(&backup)? {
             return folder.restore(backup, &Default::default());
         }
-        let (owner, salt) = (
-            backup.owner().clone(),
-            system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw(),
-        );
+        let owner = self.owner()?;
+        let backup = backup.for_owner(&owner)?;
+        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         Ok(backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?)
     }
@@ -123,7 +122,7 @@ impl NodeFile {
         Ok(abandon_restore(&SystemFolder::claim(data_dir)?)?)
     }
 
-    /// Checks that a backup is of this node, or that the node's directory can be set up for it.
+    /// Checks that a backup can be restored as this node, or that the node's directory can be set up for it.
     ///
     /// # Errors
     ///
@@ -132,16 +131,26 @@ impl NodeFile {
         self.folder_for(backup).map(drop)
     }
 
+    /// Checks a backup like [`check_backup`](Self::check_backup), and returns it with the owner that it gets in this directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`check_backup`](Self::check_backup).
+    pub fn adopt_backup<R: Read>(&self, backup: Backup<R>) -> Result<Backup<R>, OfflineError> {
+        if self.folder_for(&backup)?.is_some() { Ok(backup) } else { Ok(backup.for_owner(&self.owner()?)?) }
+    }
+
     /// Returns the node's directory if a restore must write more than the data.
     fn folder_for(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has = |name| self.path.with_file_name(name).exists();
-        let (found, expected) = (backup.owner().clone(), self.owner());
-        let is_ready = expected.as_ref().is_ok_and(|expected| *expected == found) && !has(FIRST_TOKEN);
+        let expected = self.owner();
+        let is_ready =
+            expected.as_ref().is_ok_and(|expected| expected == backup.owner()) && !has(FIRST_TOKEN);
         if !is_ready && self.path.ends_with(FILE) && has(MARK) && has(AUTHORITY) {
             return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
         }
-        let expected = expected?;
-        if found == expected { Ok(None) } else { Err(BackupError::OtherOwner { found, expected }.into()) }
+        backup.check_owner(&expected?)?;
+        Ok(None)
     }
 
     /// Checks that the database of a state on disk belongs to the data directory, and reads all of its rows. Returns their

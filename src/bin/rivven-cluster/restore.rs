@@ -114,20 +114,22 @@ fn confirm_and_restore(
     existing: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
     let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
-    let open =
-        || Backup::read(BufReader::new(input(from).map_err(|error| at(&error))?)).map_err(|error| at(&error));
-    let backup = open()?;
-    backup.check_database()?;
-    let owner = backup.owner().clone();
     let configured = existing.filter(|_| !options.sets_node_up());
-    match configured {
-        Some(file) => file.check_backup(&backup).map_err(|error| at(&error))?,
-        None if config.ends_with("node.yaml") => {}
-        None => {
-            let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
-                          existing file with --config, and omit --authority, --address and --metrics";
-            return Err(Failure(format!("{}: {advice}", config.display())));
+    let open = || {
+        let input = BufReader::new(input(from).map_err(|error| at(&error))?);
+        let backup = Backup::read(input).map_err(|error| at(&error))?;
+        backup.check_database()?;
+        match configured {
+            Some(file) => file.adopt_backup(backup).map_err(|error| at(&error)),
+            None => Ok(backup),
         }
+    };
+    let backup = open()?;
+    let owner = backup.owner().clone();
+    if configured.is_none() && !config.ends_with("node.yaml") {
+        let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
+                      existing file with --config, and omit --authority, --address and --metrics";
+        return Err(Failure(format!("{}: {advice}", config.display())));
     }
     if let Some(data_dir) = existing.map(|file| &file.runnable.data_dir).filter(|path| path.exists()) {
         check_vacant(&SystemFolder::look(data_dir)?)?;

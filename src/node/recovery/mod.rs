@@ -218,10 +218,20 @@ impl Durable {
     /// Fails if the state is inconsistent or does not belong to a cluster member.
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall: WallSeconds) -> Result<ForcedRecovery, StartError> {
+        self.survive_from(node, node, wall)
+    }
+
+    /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
+    pub(crate) fn survive_from(
+        &self,
+        source: NodeId,
+        node: NodeId,
+        wall: WallSeconds,
+    ) -> Result<ForcedRecovery, StartError> {
         if self.standing.cluster().is_none() {
             return Err(StartError::NoMember);
         }
-        self.check(node)?;
+        self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let boot = self.boot_after_loss(node, &snapshot, wall)?;
         let mut members = snapshot.membership.clone();

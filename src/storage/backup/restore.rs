@@ -20,23 +20,40 @@ use crate::storage::{Owner, Storage, system_time};
 pub struct Backup<R> {
     reader: Reader<R>,
     head: Head,
+    /// The node as which it is restored.
+    owner: Owner,
     is_of_cluster: bool,
     wall: WallSeconds,
     replica: Option<Replica>,
 }
 
 impl<R: Read> Backup<R> {
-    /// Reads the header of a backup, and checks that the backup was taken from `owner`.
+    /// Reads the header of a backup that is to be restored as `owner`.
+    ///
+    /// The backup of a running cluster can be restored as any of its members, and that of a stopped node only as that node.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if the input is not a readable backup of that node. Nothing was changed.
+    /// [`BackupError`] if the input is not a readable backup for that node. Nothing was changed.
     pub fn open(input: R, owner: &Owner) -> Result<Backup<R>, BackupError> {
-        let backup = Backup::read(input)?;
-        if backup.head.owner != *owner {
-            return Err(BackupError::OtherOwner { found: backup.head.owner, expected: owner.clone() });
+        Backup::read(input)?.for_owner(owner)
+    }
+
+    pub(crate) fn for_owner(self, owner: &Owner) -> Result<Backup<R>, BackupError> {
+        self.check_owner(owner)?;
+        Ok(Backup { owner: owner.clone(), ..self })
+    }
+
+    pub(crate) fn check_owner(&self, owner: &Owner) -> Result<(), BackupError> {
+        let is_member = || {
+            self.is_of_cluster
+                && self.owner.cluster == owner.cluster
+                && self.survivor().is_ok_and(|recovery| recovery.members.contains(owner.node))
+        };
+        if self.owner == *owner || is_member() {
+            return Ok(());
         }
-        Ok(backup)
+        Err(BackupError::OtherOwner { found: self.owner.clone(), expected: owner.clone() })
     }
 
     /// Reads the header of a backup of any node.
@@ -47,19 +64,26 @@ impl<R: Read> Backup<R> {
     pub fn read(input: R) -> Result<Backup<R>, BackupError> {
         let mut reader = Reader::begin(input)?;
         let (head, is_of_cluster) = reader.head()?;
-        Ok(Backup { reader, head, is_of_cluster, wall: system_time(), replica: None })
+        Ok(Backup {
+            reader,
+            owner: head.owner.clone(),
+            head,
+            is_of_cluster,
+            wall: system_time(),
+            replica: None,
+        })
     }
 
     /// Returns the node as which the backup is restored.
     #[must_use]
     pub fn owner(&self) -> &Owner {
-        &self.head.owner
+        &self.owner
     }
 
     /// Returns the address at which the other members reached that node, if the backup has it.
     #[must_use]
     pub fn address(&self) -> Option<PeerName> {
-        self.durable().address_of(self.head.owner.node)
+        self.durable().address_of(self.owner.node)
     }
 
     /// Sets the database into which a state on disk is restored. The restore replaces everything in it.
@@ -103,7 +127,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
-        self.survivor_with(self.is_of_cluster.then(|| Copies::complete(self.head.owner.node)))
+        self.survivor_with(self.is_of_cluster.then(|| Copies::complete(self.owner.node)))
     }
 
     /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
@@ -118,7 +142,7 @@ impl<R: Read> Backup<R> {
     }
 
     fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
-        let recovery = self.durable().survive_at(self.head.owner.node, self.wall)?;
+        let recovery = self.durable().survive_from(self.head.owner.node, self.owner.node, self.wall)?;
         Ok(copies.iter().fold(recovery, ForcedRecovery::with_copies))
     }
 
@@ -154,12 +178,7 @@ impl<R: Read> Backup<R> {
         }
         let standing = Some(self.head.standing.clone());
         storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
-        Ok(Contents {
-            owner: self.head.owner,
-            last,
-            partitions: logs.ends.len(),
-            record_bytes: logs.record_bytes,
-        })
+        Ok(Contents { owner: self.owner, last, partitions: logs.ends.len(), record_bytes: logs.record_bytes })
     }
 
     /// Reads to the end of the backup, and passes on its records and the parts of its database.
@@ -176,7 +195,7 @@ impl<R: Read> Backup<R> {
                 (BackupFrame::Database(part), _) => import(&part)?,
                 (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
-                    copies = Some(logs.copies(&self.head.owner, metadata, &topics));
+                    copies = Some(logs.copies(&self.owner, metadata, &topics));
                 }
                 (BackupFrame::End(count), _)
                     if count == logs.parts && copies.is_some() == self.is_of_cluster =>

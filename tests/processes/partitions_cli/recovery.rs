@@ -103,13 +103,15 @@ fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {
     nodes.stop(2);
     let file = nodes.folder.path().join("node-2.backup").display().to_string();
     succeeded(&nodes.back_up_data(2, &file));
+    let online = nodes.path("cluster.backup");
+    assert!(nodes.shown(&["backup", "--out", &online], 2).starts_with("saved cluster"));
     nodes.kill(1);
     nodes.kill(3);
     // The backup is restored twice. The second time, the node must not mistake the processes of the first time for
-    // its own.
-    for _ in 0..2 {
+    // its own. Another node has supplied the last backup, which the file of this one restores all the same.
+    for file in [&file, &file, &online] {
         std::fs::remove_dir_all(nodes.folder.path().join("data-2")).expect("it is ours");
-        nodes.shown(&["restore", "--from", &file, "--unsafe", "--yes"], 2);
+        nodes.shown(&["restore", "--from", file, "--unsafe", "--yes"], 2);
         nodes.run(2);
         assert_eq!(nodes.consumed("orders", 2), 4);
         fed(&["produce", "orders", "--config", &nodes.config(2)], LINES);
