@@ -1,7 +1,8 @@
 //! One node in a process of its own, for `rivven-sim releases`.
 //!
 //! The simulator compiles this program with the library of an earlier release, and lets it take part in simulated clusters.
-//! The flags `first_release` (0.1.0) and `unversioned` (before 0.1.2) exclude the methods that those releases lack.
+//! The flags `first_release` (0.1.0), `unversioned` (before 0.1.2) and `unrestricted` (before 0.1.3) exclude the methods that those
+//! releases lack.
 
 #[path = "../../src/cluster/releases/protocol.rs"]
 mod protocol;
@@ -12,6 +13,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+#[cfg(not(unrestricted))]
+use rivven_cluster::access::Authorizer;
 use rivven_cluster::driver::{FileBytes, Folder, Owner, SegmentStorage, Storage};
 use rivven_cluster::id::{LogIndex, PartitionId};
 use rivven_cluster::kv::KeyValue;
@@ -196,6 +199,11 @@ impl StateMachine for Recorded {
     #[cfg(not(unversioned))]
     fn raised(&mut self, context: &Context) {
         self.machine.raised(context);
+    }
+
+    #[cfg(not(unrestricted))]
+    fn authorizer(&self) -> Authorizer {
+        self.machine.authorizer()
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {

@@ -30,7 +30,7 @@ pub struct Arguments {
 }
 
 /// Commits of the releases whose data and messages this version understands.
-const RELEASES: [&str; 3] = ["6dd7fb8", "eb9ebe3", "e801d50"];
+const RELEASES: [&str; 4] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56"];
 
 /// Manifest of the program that runs a node of a release.
 const MANIFEST: &str = r#"[package]
@@ -111,11 +111,12 @@ fn build(commit: &str) -> Result<Release, String> {
         "--target-dir",
     ]);
     cargo.arg(&target).arg("--").args(["--cap-lints", "allow"]);
-    if !machine.contains("fn apply_in") {
-        cargo.args(["--cfg", "first_release"]);
-    }
-    if !machine.contains("fn rules") {
-        cargo.args(["--cfg", "unversioned"]);
+    for (method, flag) in
+        [("fn apply_in", "first_release"), ("fn rules", "unversioned"), ("fn authorizer", "unrestricted")]
+    {
+        if !machine.contains(method) {
+            cargo.args(["--cfg", flag]);
+        }
     }
     eprintln!("building a node of {commit}");
     succeed(&mut cargo)?;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionEpoch, PartitionId, TopicId};
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::partition::metadata::{Command, Delta, NodeState, Outcome, Partition};
+use rivven_cluster::partition::metadata::{Command, Delta, Metadata, NodeState, Outcome, Partition};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{BIRTH, Content, Entry, Position, Snapshot};
 use rivven_cluster::session::{Applied, Ordered};
@@ -103,6 +103,11 @@ impl CompleteCopies {
     /// Returns the metadata command that was applied last, with the state after it.
     pub fn take_ordered(&mut self) -> Option<(Ordered, &ClusterState)> {
         Some((self.ordered.take()?, &self.ledger))
+    }
+
+    /// Returns the metadata after all committed entries, unless the checker has missed one.
+    pub fn metadata(&self) -> Option<&Metadata> {
+        (!self.is_behind).then(|| self.ledger.metadata())
     }
 
     /// Returns the feature level of the cluster after the last entry that was applied here.

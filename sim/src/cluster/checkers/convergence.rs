@@ -5,14 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
 
-use super::{Checkers, Coordination, Rule};
+use super::{Checkers, Coordination, Rule, newest_metadata};
 use crate::cluster::scenario::shape::Shape;
 
 impl Checkers {
     /// Describes a record that the consumer group has yet to process. `others` are the nodes that are not lost.
     pub fn backlog(&self, others: &BTreeSet<u64>) -> Option<String> {
         let is_judged = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
-        self.groups.backlog(self.metadata.newest().filter(|_| is_judged)?, others, &self.records)
+        self.groups.backlog(
+            newest_metadata(&self.copies, &self.metadata).filter(|_| is_judged)?,
+            others,
+            &self.records,
+        )
     }
 
     /// Checks that the cluster has recovered after the faults. `others` are the nodes that are not lost.
@@ -67,7 +71,9 @@ impl Checkers {
         let is_missing = self.metadata.unsettled(others, self.removed());
         let records = &mut self.records;
         let are_judged = !self.ignored.contains(&Rule::Records);
-        let unsettled = || records.unsettled(self.metadata.newest().filter(|_| are_judged)?, others);
+        let unsettled = || {
+            records.unsettled(newest_metadata(&self.copies, &self.metadata).filter(|_| are_judged)?, others)
+        };
         let is_missing = is_missing.or_else(unsettled);
         is_missing.map_or(Ok(()), Err)
     }

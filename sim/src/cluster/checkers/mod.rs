@@ -896,7 +896,8 @@ impl Checkers {
         let (verdict, is_new) = self.metadata.settled(node, metadata);
         self.note(verdict);
         if is_new && !self.ignored.contains(&Rule::Records) {
-            self.note(self.metadata.newest().map_or(Ok(()), |newest| self.records.judge_candidates(newest)));
+            let newest = newest_metadata(&self.copies, &self.metadata);
+            self.note(newest.map_or(Ok(()), |newest| self.records.judge_candidates(newest)));
         }
         is_new
     }
@@ -904,7 +905,20 @@ impl Checkers {
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
     pub fn told(&mut self, node: u64, told: ClientResponse) {
-        self.records.told(node, told);
+        match told {
+            ClientResponse::End { partition, end } if self.features.is_current(node) => {
+                self.note(self.records.judge_end(node, partition, end));
+            }
+            // Earlier releases report an end before they know it.
+            ClientResponse::End { .. } => {}
+            ClientResponse::Acknowledged { .. }
+            | ClientResponse::Read { .. }
+            | ClientResponse::Record { .. }
+            | ClientResponse::Unwritten(_)
+            | ClientResponse::Trimmed { .. }
+            | ClientResponse::Diverged(_)
+            | ClientResponse::Reordered(_) => self.records.told(node, told),
+        }
     }
 
     /// Checks what a producer or consumer received over the network.
@@ -919,7 +933,7 @@ impl Checkers {
 
     /// Checks a node that was restored from that backup.
     pub fn backup_restored(&mut self, restored: &Restored) {
-        self.note(self.records.restored(restored, self.metadata.newest()));
+        self.note(self.records.restored(restored, newest_metadata(&self.copies, &self.metadata)));
     }
 
     /// Checks the replicas of `node`, if it has any.
@@ -927,8 +941,8 @@ impl Checkers {
         if let Some(replicas) = replicas.filter(|_| !self.clusters.is_elsewhere(node)) {
             let verdict = self.records.settled(node, replicas, metadata);
             self.note(verdict);
-            let verdict =
-                self.records.judge_moves(node, metadata, self.metadata.newest().unwrap_or(metadata));
+            let newest = newest_metadata(&self.copies, &self.metadata).unwrap_or(metadata);
+            let verdict = self.records.judge_moves(node, metadata, newest);
             self.note(verdict);
         }
     }
@@ -1083,6 +1097,14 @@ impl Checkers {
     pub fn commands(&self) -> &StateMachineSafety {
         &self.commands
     }
+}
+
+/// Returns the metadata at the commit index.
+///
+/// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So that of the nodes counts
+/// only while the checker's own copy lacks an entry, as after a recovery.
+fn newest_metadata<'a>(copies: &'a CompleteCopies, shown: &'a MetadataRules) -> Option<&'a Metadata> {
+    copies.metadata().or_else(|| shown.newest())
 }
 
 // The name in earlier releases.

@@ -7,7 +7,7 @@ use rivven_cluster::node::Node;
 use rivven_cluster::state_machine::StateMachine;
 
 use super::readiness::Ready;
-use super::{Checkers, procedures};
+use super::{Checkers, newest_metadata, procedures};
 
 impl Checkers {
     /// Checks the health that `node` reports.
@@ -36,7 +36,7 @@ impl Checkers {
                 node,
                 &running,
                 self.committed.members(),
-                self.metadata.newest(),
+                newest_metadata(&self.copies, &self.metadata),
             ));
         }
     }

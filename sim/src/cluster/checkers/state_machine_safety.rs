@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{Answer, Refusal, TRANSACTIONS, Transacted, decode_answer};
 use rivven_cluster::node::WriteBatch;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -91,7 +92,7 @@ impl StateMachineSafety {
             return violation(format!("node {other} left out the command at index {index}"));
         }
         let first = self.executed.entry(index).or_insert_with(|| executed.clone());
-        if first != executed {
+        if first != executed && !reject_alike(first, executed) {
             return violation(difference(app, node, first, executed));
         }
         if Ticket::unwrap(command).is_none() {
@@ -126,6 +127,20 @@ impl StateMachineSafety {
         let beyond = (Bound::Excluded(reached), Bound::Unbounded);
         self.executed.range(beyond).next().map(|(index, _)| *index)
     }
+}
+
+/// Returns whether two nodes have rejected the same transaction for the feature level, and one of them runs release 0.1.0.
+///
+/// That release knows no transactions, so it calls one malformed. Neither node has changed a key.
+fn reject_alike(one: &Executed, other: &Executed) -> bool {
+    let is_malformed =
+        |executed: &Executed| matches!(Answer::decode(&executed.answer), Ok(Answer::Malformed));
+    let is_too_early = |executed: &Executed| {
+        let answer = decode_answer::<Transacted>(&executed.answer);
+        matches!(answer, Ok(Err(Refusal::FeatureLevel { level })) if level < TRANSACTIONS)
+    };
+    (one.version, &one.command) == (other.version, &other.command)
+        && ((is_malformed(one) && is_too_early(other)) || (is_too_early(one) && is_malformed(other)))
 }
 
 /// Describes what `node` executed differently than a node before it.
