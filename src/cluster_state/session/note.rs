@@ -54,7 +54,11 @@ pub(crate) enum ControlEntry {
     /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
     Access(Box<access::Change>),
     /// Tells a follower that this node leads an older cluster of the same name. Never stored in the log.
-    OlderCluster(NodeId),
+    OlderCluster {
+        node: NodeId,
+        /// Whether the verdict lasts until a restart. Otherwise the leader repeats it for as long as it holds.
+        is_final: bool,
+    },
 }
 
 impl ControlEntry {

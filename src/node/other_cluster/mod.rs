@@ -21,7 +21,8 @@
 //!
 //! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
 //! The younger cluster accepts no request that changes it, until its nodes are restarted or the nodes of the other cluster
-//! join it. Silence of the other cluster does not end that. The verdict is not stored, so a restarted node reaches it again
+//! join it. Silence of the other cluster does not end that. The leader passes its verdict on to its followers, which may lead
+//! partitions. The verdict is not stored, so a restarted node reaches it again
 //! when it hears the other leader.
 //!
 //! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
@@ -50,7 +51,7 @@ use crate::raft::{self, Body, Content, Entry, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
 const TRIAL_FACTOR: u32 = 4;
-/// Time for which the notice of a younger cluster counts. Its leader repeats the notice after half of it.
+/// Time for which a notice about two clusters counts. Its sender repeats it within half of that.
 const MEMORY: Duration = Duration::from_secs(10);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
 const EQUAL_TIMES: Duration = Duration::from_secs(1);
@@ -63,6 +64,10 @@ pub(super) struct OtherClusters {
     met: BTreeMap<NodeId, ForeignNode>,
     /// Leaders that this node has heard within the last election timeout, and does not know.
     unknown_leaders: BTreeMap<NodeId, Trial>,
+    /// Node of an older cluster with other founders, as this node's leader has reported it, and the time until which that counts.
+    reported: Option<(NodeId, Instant)>,
+    /// Earliest time at which this leader repeats such a report.
+    reports_at: Instant,
 }
 
 /// The messages of an unknown leader.
@@ -230,12 +235,23 @@ impl OtherClusters {
         }
     }
 
-    /// Handles the verdict of this node's leader, so that it outlasts a change of the leader.
-    pub(super) fn hear_verdict(&mut self, cx: &mut Context, from: NodeId, older: NodeId) {
-        let is_unknown = cx.membership().is_some_and(|members| !members.has_known(older));
-        if cx.leader() == Some(from) && is_unknown {
+    /// Handles the verdict of this node's leader. A follower acknowledges records itself, and may become the leader.
+    pub(super) fn hear_verdict(&mut self, cx: &mut Context, from: NodeId, older: NodeId, is_final: bool) {
+        if cx.leader() != Some(from) {
+            return;
+        }
+        if !is_final {
+            self.reported = Some((older, cx.now + MEMORY));
+        } else if cx.membership().is_some_and(|members| !members.has_known(older)) {
             self.note_stranger(cx, older, ForeignNode::Older);
         }
+    }
+
+    /// Returns a node of a cluster with other founders that is older. Only a leader can compare the ages.
+    fn older_of_other_founders(&self, cx: &Context) -> Option<NodeId> {
+        let has_other_founders = |stranger: &ForeignNode| matches!(stranger, ForeignNode::OtherFounders(..));
+        let mut met = self.met.iter().filter(|(_, stranger)| has_other_founders(stranger));
+        met.find(|(_, stranger)| is_older(cx, stranger) == Some(true)).map(|(node, _)| *node)
     }
 
     /// Handles the notice of a leader that this member belongs to another cluster.
@@ -287,9 +303,10 @@ impl OtherClusters {
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one, or has a leader on trial.
     pub(super) fn check_gives_way(&self, cx: &Context) -> Result<(), Rejection> {
-        if let Some((member, _)) = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true))
-        {
-            return Err(Rejection::YoungerCluster { member: *member });
+        let met = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true));
+        let reported = self.reported.filter(|(_, until)| cx.now < *until);
+        if let Some(member) = met.map(|(node, _)| *node).or(reported.map(|(node, _)| node)) {
+            return Err(Rejection::YoungerCluster { member });
         }
         let is_on_trial = cx.leads() && self.unknown_leaders.values().any(|trial| trial.is_running(cx));
         if is_on_trial { Err(Rejection::Busy) } else { Ok(()) }
@@ -302,11 +319,16 @@ impl OtherClusters {
 }
 
 impl Part for OtherClusters {
-    fn deadline(&self, _: &Context) -> Option<Instant> {
-        None
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        self.older_of_other_founders(cx).map(|_| self.reports_at.max(cx.now))
     }
 
-    fn handle_timeout(&mut self, _: &mut Context) {}
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.reports_at <= cx.now) {
+            self.reports_at = cx.now + cx.election_timeout().min(MEMORY / 2);
+            tell_members(cx, &ControlEntry::OlderCluster { node, is_final: false });
+        }
+    }
 
     /// Forgets the nodes that have become members. One with other founders counts until its greeting says otherwise.
     fn handle_membership(&mut self, cx: &mut Context) {
@@ -338,9 +360,13 @@ fn announce_verdict(cx: &mut Context, older: NodeId) {
     let reason = "this node leads another cluster of the same name".to_owned();
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
     cx.send_to(older, Message::Notice { to: older, token: UNCLAIMED, notice });
+    tell_members(cx, &ControlEntry::OlderCluster { node: older, is_final: true });
+}
+
+fn tell_members(cx: &mut Context, verdict: &ControlEntry) {
     let members = cx.membership().into_iter().flat_map(raft::Membership::members);
-    for member in members.filter(|member| *member != own).collect::<Vec<NodeId>>() {
-        cx.send_to(member, extension::message(cx.call_id(0), [ControlEntry::OlderCluster(older)]));
+    for member in members.filter(|member| *member != cx.config.id).collect::<Vec<NodeId>>() {
+        cx.send_to(member, extension::message(cx.call_id(0), [verdict.clone()]));
     }
 }
 

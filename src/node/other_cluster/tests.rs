@@ -6,11 +6,14 @@ use super::super::tests::{elected, formed, hear, id, leader, messages, replies, 
 use super::*;
 use crate::application::access::{Change, Revocation};
 use crate::application::kv::KeyValue;
-use crate::base::id::{LogIndex, RequestId, Term};
+use crate::base::id::{LogIndex, PartitionId, RequestId, Term, TopicId};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::catch_up;
+use crate::node::tests::cluster::Cluster;
 use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
+use crate::partition::replica::io::Acks;
+use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::raft::{Message as RaftMessage, Step};
 
 fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
@@ -95,7 +98,7 @@ fn younger_cluster_keeps_yielding_whether_the_older_one_sends_or_not() {
 fn younger_cluster_changes_neither_its_policy_nor_its_members() {
     let mut node = established();
     keeps_leading(&mut node, 9);
-    let revocation = Change::Revoke(Revocation::Name("billing".parse().unwrap()));
+    let revocation = Change::Revoke(Revocation::Name("billing.client".parse().unwrap()));
     let changes =
         [NodeRequest::ChangePolicy(revocation).into(), Request::ChangeMembers(vec![Step::Demote(id(2))])];
     for request in changes {
@@ -108,14 +111,21 @@ fn younger_cluster_changes_neither_its_policy_nor_its_members() {
 fn follower_adopts_the_verdict_of_its_leader() {
     let mut leader = established();
     let told = keeps_leading(&mut leader, 9);
-    let verdict = extension::message(leader.cx.call_id(0), [ControlEntry::OlderCluster(id(9))]);
+    let verdict = extension::message(
+        leader.cx.call_id(0),
+        [ControlEntry::OlderCluster { node: id(9), is_final: true }],
+    );
     assert!(told.contains(&Output::Send { to: Peer::Node(id(2)), message: verdict }), "{told:?}");
 
     let mut follower = start(formed(), Instant::ORIGIN);
     settle(&mut follower);
     hear(&mut follower, 2, Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() });
     let call = CallId { node: id(2), ..leader.cx.call_id(0) };
-    says(&mut follower, 2, extension::message(call, [ControlEntry::OlderCluster(id(9))]));
+    says(
+        &mut follower,
+        2,
+        extension::message(call, [ControlEntry::OlderCluster { node: id(9), is_final: true }]),
+    );
     let refusal = follower.status().refusal;
     assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
 }
@@ -176,6 +186,29 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
         says(&mut node, 9, answer_of(&[1, 2]));
         assert_eq!(node.status().refusal, None, "node 9 has joined this one");
     }
+}
+
+#[test]
+fn followers_of_a_younger_cluster_with_other_founders_reject_records() {
+    let mut cluster = Cluster::form(vec![KeyValue::default(); 3]);
+    let leader = cluster.leader();
+    let hear_stranger = |cluster: &mut Cluster<KeyValue>, message| {
+        cluster.input(leader, Input::Message { from: id(9), message });
+        cluster.pass(MEMORY * 3);
+    };
+    let rejecting = |cluster: &mut Cluster<KeyValue>| {
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let produce =
+            Produce { acks: Acks::All, timeout: MEMORY, count: 1, stamp: None, records: "x".into() };
+        let request = Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) };
+        let yields = Reply::Rejected(Rejection::YoungerCluster { member: id(9) });
+        (1..=3).filter(|node| cluster.ask(*node, Caller::Client, request.clone()) == yields).count()
+    };
+    hear_stranger(&mut cluster, answer_of(&[8, 9]));
+    hear_stranger(&mut cluster, time(9, Duration::from_secs(600)));
+    assert_eq!(rejecting(&mut cluster), 3);
+    hear_stranger(&mut cluster, answer_of(&[1, 2, 3]));
+    assert_eq!(rejecting(&mut cluster), 0, "node 9 has joined this cluster");
 }
 
 #[test]

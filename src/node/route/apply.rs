@@ -182,7 +182,7 @@ impl<S: StateMachine> Node<S> {
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::Introduction { .. }
             | ControlEntry::Behind
-            | ControlEntry::OlderCluster(_)
+            | ControlEntry::OlderCluster { .. }
             | ControlEntry::InitialState(_)
             | ControlEntry::Identify(_) => {}
         }

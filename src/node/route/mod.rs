@@ -344,8 +344,8 @@ impl<S: StateMachine> Node<S> {
                 state.programs.meet(cx, call, (rules, initial), asks);
             }
             [Some(ControlEntry::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
-            [Some(ControlEntry::OlderCluster(leader)), _] => {
-                state.other_clusters.hear_verdict(cx, call.node, leader)
+            [Some(ControlEntry::OlderCluster { node, is_final }), _] => {
+                state.other_clusters.hear_verdict(cx, call.node, node, is_final)
             }
             _ => state.other_clusters.hear_time(cx, call.node, reply),
         }
