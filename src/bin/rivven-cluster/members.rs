@@ -153,7 +153,7 @@ async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
         for (topic, numbers) in topics {
             eprintln!(
                 "warning: no member but node {node} had a complete copy of these partitions of topic {topic:?}: {}; they have \
-                 no leader until you run `topic elect {topic} --unsafe`",
+                 no leader until you run `topic elect {topic} --unsafe`, which works once node {node} is fenced",
                 numbers.join(", ")
             );
         }

@@ -10,7 +10,7 @@
 //! that were active recently must be a majority of the old membership and of the new one. A leader never promotes a
 //! silent learner, which would only add another missing voter.
 //!
-//! No running member is removed while it has the only complete copy of a partition. An operator may remove a silent one,
+//! No running member is removed while no other running one has a complete copy of its partitions. An operator may remove a silent one,
 //! which may be lost. The leader itself only takes its vote, because the member may return.
 //!
 //! A new learner has *caught up* when it needed less than an election timeout to receive everything that was in the
@@ -261,14 +261,15 @@ impl MemberTracker {
         Ok(())
     }
 
-    /// Checks that a change removes no active member with a partition of which no member of `next` has a complete copy.
+    /// Checks that a change removes no active member with a partition of which no active member of `next` has a complete copy.
     fn check_copies(&self, cx: &Context, change: &Change, next: &Membership) -> Result<(), Rejection> {
         let (active, metadata) = (self.active_members(cx), cx.metadata());
-        let stays = |node: NodeId| next.contains(node) && !next.removed().contains(&node);
+        let stays =
+            |node: NodeId| active.contains(&node) && next.contains(node) && !next.removed().contains(&node);
         for node in change.leavers().filter(|node| active.contains(node)) {
             if let Some((topic, number)) = metadata.partitions_lost_with(node, stays).next() {
                 return Err(Rejection::OnlyCopy(format!(
-                    "node {node} is running, and has the only complete copy of partition {number} of topic {topic:?}; drain it \
+                    "no running node but node {node} has a complete copy of partition {number} of topic {topic:?}; drain it \
                      first with `node drain {node}`, or delete the topic"
                 )));
             }

@@ -291,13 +291,21 @@ fn node_with_only_copy_of_a_partition_is_removed_only_while_it_is_down() {
 }
 
 #[test]
-fn all_nodes_with_copies_of_a_partition_are_not_removed_together() {
+fn copy_on_a_node_that_leaves_too_or_is_down_does_not_count() {
     let mut cluster = with_replicas();
+    start_with_replicas(&mut cluster, 4);
+    cluster.pass(SECOND * 15);
     let others: Vec<u64> = (1..=3).filter(|node| *node != cluster.leader()).collect();
     create_topic(&mut cluster, "pair", &others);
-    let removal = Request::ChangeMembers(others.iter().map(|node| Step::Remove(id(*node))).collect());
-    let reply = cluster.ask(cluster.leader(), Caller::Operator, removal);
-    assert!(matches!(reply, Reply::Rejected(Rejection::OnlyCopy(_))), "{reply:?}");
+    let assert_is_refused = |cluster: &mut Cluster<KeyValue>, nodes: &[u64]| {
+        let removal = Request::ChangeMembers(nodes.iter().map(|node| Step::Remove(id(*node))).collect());
+        let reply = cluster.ask(cluster.leader(), Caller::Operator, removal);
+        assert!(matches!(reply, Reply::Rejected(Rejection::OnlyCopy(_))), "{reply:?}");
+    };
+    assert_is_refused(&mut cluster, &others);
+    cluster.stop(others[0]);
+    cluster.pass(SECOND * 20);
+    assert_is_refused(&mut cluster, &others[1..]);
 }
 
 #[test]
