@@ -11,6 +11,7 @@
 //! idempotent commands, such as those of a session, but no other command.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
@@ -117,8 +118,10 @@ pub struct Call {
     has_stayed: bool,
     /// Whether the last attempt followed the hint of a node at once.
     has_followed: bool,
-    /// Number of nodes that did not accept the client's certificate.
+    /// Number of attempts at which a node did not accept the client's certificate.
     refusals: usize,
+    /// The addresses of those nodes.
+    refusing: BTreeSet<PeerName>,
     /// Whether any node has accepted it.
     was_accepted: bool,
     /// Whether the request has a command for the state machine.
@@ -161,6 +164,7 @@ impl Call {
             has_stayed: false,
             has_followed: false,
             refusals: 0,
+            refusing: BTreeSet::new(),
             was_accepted: false,
             has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
             until,
@@ -218,6 +222,7 @@ impl Call {
             Err(Failure::NotSent(failed)) => (failed, false),
             Err(Failure::Refused(refused)) => {
                 self.refusals += 1;
+                self.refusing.insert(address.clone());
                 self.attempts.refusal = Some(reason_at(address, &refused));
                 (refused, false)
             }
@@ -233,11 +238,9 @@ impl Call {
             Some(before) => before,
             None => reason_at(address, &why),
         };
-        let is_refused = self.refusals >= nodes.count();
-        if is_refused && !self.was_accepted {
-            nodes.set_refused(true);
-        }
-        if self.attempts.failed(why, may_have_happened) && !is_refused {
+        // A minority may merely have another CA or a wrong clock, while the other nodes restart.
+        nodes.set_refused(self.refusing.len() * 2 > nodes.count() && !self.was_accepted);
+        if self.attempts.failed(why, may_have_happened) && self.refusals < nodes.count() {
             Next::Pause
         } else {
             Next::Done(Err(self.give_up()))
@@ -367,6 +370,19 @@ mod tests {
 
     fn hint(node: u8) -> Rejection {
         Rejection::NotLeader { leader: None, address: Some(name(node)) }
+    }
+
+    #[test]
+    fn client_has_lost_its_access_only_if_most_nodes_refuse_it() {
+        for (refusing, is_refused) in [([1, 1, 1], false), ([1, 2, 1], true)] {
+            let (mut call, mut nodes) = (query(), nodes());
+            for node in refusing {
+                call.answered(NOW, &name(node), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
+            }
+            assert_eq!(nodes.is_refused(), is_refused);
+            rejected(&mut call, &mut nodes, 3, Rejection::Busy);
+            assert!(!nodes.is_refused());
+        }
     }
 
     #[test]

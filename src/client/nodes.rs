@@ -44,7 +44,7 @@ pub struct Nodes {
     avoided: BTreeMap<PeerName, Instant>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
-    /// Whether the last request has ended because all nodes that it reached have rejected the client's certificate.
+    /// Whether most nodes have rejected the client's certificate during the last request, and none has accepted it.
     is_refused: bool,
 }
 
@@ -102,7 +102,7 @@ impl Nodes {
         self.preferred = address;
     }
 
-    /// Returns whether the client has lost its access: its last request was refused by all nodes that it reached.
+    /// Returns whether the client has lost its access: most nodes have refused its last request, and none has accepted it.
     #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn is_refused(&self) -> bool {
         self.is_refused
