@@ -88,8 +88,9 @@ fn is_line_break(gap: &str) -> bool {
 
 fn is_encoded(word: &str) -> bool {
     let is_hexadecimal = |part: &[u8]| part.iter().all(u8::is_ascii_hexdigit);
+    let is_path = word.starts_with('/') && word.split('/').all(|name| name.len() <= NAME_LENGTH_MAX);
     word.contains(ED25519_PREFIX)
-        || word.as_bytes().windows(BASE64_WINDOW).any(is_random)
+        || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(is_random))
         || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
 }
 
@@ -124,6 +125,8 @@ const PEM_MARKERS: [&str; 2] = ["-----BEGIN", "KEY-----"];
 const ED25519_PREFIX: &str = "MC4CAQAw";
 /// Number of characters that are judged together. The shortest key has 43 in base64.
 const BASE64_WINDOW: usize = 32;
+/// Length up to which the names in a path may look random. Every key in DER begins with a longer run without a slash.
+const NAME_LENGTH_MAX: usize = 20;
 /// Changes between upper case, lower case and digits in a window. Base64 has 19 on average, and camel case about 9.
 const CHANGES_MIN: usize = 12;
 /// Letters of each case in a window. Base64 has 13 on average, and a hash or a UUID has only one case.
@@ -183,6 +186,8 @@ mod tests {
             "rivven1-a:9093",
             "/Users/JohnSmith/MyProjects/RivvenCluster/NodeOne/node.yaml",
             "/mnt/DATA/RIVVEN/prod-cluster/node1/data/log-0000000000000001",
+            "/srv/K8sProdEuWest1/RivvenV2/AppNode01/Cfg/node.yaml",
+            "/home/ci/_work/MyApp/MyApp/e2eTests/Run42/Node1/node.yaml",
             "/tmp/.tmpA1bC2d/first/authority/ca.pem",
             "/var/lib/kubelet/pods/3f2b8c1e-9d4a-4e6f-b7a1-0c5d2e8f9a3b/volumes",
             &format!("/var/lib/docker/volumes/{}/_data", "3f2b8c1e".repeat(8)),

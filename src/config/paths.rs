@@ -27,13 +27,12 @@ impl Tls {
     }
 }
 
-/// Like [`read`], but also rejects the content of a PEM file in place of its path.
+/// Like [`read`], but also rejects a key in any other form, which is safe because the file must exist.
 fn read_pem_path(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result<PathBuf, ConfigError> {
-    let path = read(key, given, folder)?;
-    if find_key(&given.value.to_string_lossy()).is_some() && !path.exists() {
+    if find_key(&given.value.to_string_lossy()).is_some() && !folder.join(&given.value).exists() {
         return Err(wrong(key, given, "this is the content of a file: save it as a file, and name its path"));
     }
-    Ok(path)
+    read(key, given, folder)
 }
 
 /// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.
@@ -43,6 +42,9 @@ pub(super) fn read(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result
         return Err(wrong(key, given, "the path is empty: for the directory of this file, use \".\""));
     }
     let path = folder.join(&given.value);
+    if text.contains("-----BEGIN") && !path.exists() {
+        return Err(wrong(key, given, "this is the content of a PEM file, and not a path"));
+    }
     let is_for_a_shell =
         text.starts_with('~') || text.split('/').any(|part| part.starts_with('$') || part.contains("${"));
     if is_for_a_shell && !path.exists() {
