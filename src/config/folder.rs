@@ -228,11 +228,7 @@ impl NodeFolder {
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
     pub(super) fn check_no_restore(&self) -> Result<(), FolderError> {
         match SystemFolder::look(&self.path.join("data")).and_then(|data| check_restored(&data)) {
-            Err(error @ StorageError::Unfinished { .. }) if self.file().exists() => Err(error.into()),
-            Err(StorageError::Unfinished { .. }) => Err(self.occupied(
-                "contains a restore that did not finish: restore an intact backup, or delete the directory"
-                    .to_owned(),
-            )),
+            Err(error @ StorageError::Unfinished { .. }) => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
         }
     }

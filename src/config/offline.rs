@@ -1,7 +1,7 @@
 //! Backup, restore and verification of a stopped node by its own binary, which alone can open its database.
 
 use std::io::{self, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::folder::{FILE, FolderError, NodeFolder};
@@ -98,13 +98,7 @@ impl NodeFile {
     ///
     /// [`OfflineError::Storage`] if the node is running, or if its data directory cannot be written.
     pub fn begin_restore(&self) -> Result<bool, OfflineError> {
-        let data_dir = &self.runnable.data_dir;
-        // Claiming the directory writes to its lock file.
-        if data_dir.exists() && has_node_data(&SystemFolder::look(data_dir)?)? {
-            return Ok(false);
-        }
-        let folder = SystemFolder::claim(data_dir)?;
-        Ok(begin_restore(&folder)?)
+        begin_restore_in(&self.runnable.data_dir)
     }
 
     /// Discards a failed or interrupted restore, as `rivven-cluster restore --abandon` does. Returns whether there was one.
@@ -115,11 +109,7 @@ impl NodeFile {
     ///
     /// [`OfflineError::Storage`] if the data directory is in use or cannot be written.
     pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
-        let data_dir = &self.runnable.data_dir;
-        if !data_dir.exists() || has_node_data(&SystemFolder::look(data_dir)?)? {
-            return Ok(false);
-        }
-        Ok(abandon_restore(&SystemFolder::claim(data_dir)?)?)
+        abandon_restore_in(&self.runnable.data_dir)
     }
 
     /// Checks that a backup can be restored as this node, or that the node's directory can be set up for it.
@@ -145,7 +135,7 @@ impl NodeFile {
         let has = |name| self.path.with_file_name(name).exists();
         let expected = self.owner();
         let is_ready =
-            expected.as_ref().is_ok_and(|expected| expected == backup.owner()) && !has(FIRST_TOKEN);
+            expected.as_ref().is_ok_and(|expected| backup.check_owner(expected).is_ok()) && !has(FIRST_TOKEN);
         if !is_ready && self.path.ends_with(FILE) && has(MARK) && has(AUTHORITY) {
             return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
         }
@@ -179,6 +169,49 @@ impl NodeFile {
         check_restored(&folder)?;
         Ok((SegmentStorage::resume(folder, &owner, 0, |_| {})?, owner))
     }
+}
+
+impl NodeFolder {
+    /// Does what [`NodeFile::begin_restore`] does, even if the directory has no configuration file yet. No node can then be set up in it.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the file is invalid, if the node is running, or if its data directory cannot be written.
+    pub fn begin_restore(&self) -> Result<bool, OfflineError> {
+        begin_restore_in(&self.data_dir()?)
+    }
+
+    /// Does what [`NodeFile::abandon_restore`] does, even if the directory has no configuration file yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`begin_restore`](Self::begin_restore).
+    pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
+        abandon_restore_in(&self.data_dir()?)
+    }
+
+    fn data_dir(&self) -> Result<PathBuf, NodeFileError> {
+        Ok(if self.file().exists() {
+            NodeFile::read(&self.file())?.runnable.data_dir
+        } else {
+            self.path().join("data")
+        })
+    }
+}
+
+fn begin_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
+    // Claiming the directory writes to its lock file.
+    if data_dir.exists() && has_node_data(&SystemFolder::look(data_dir)?)? {
+        return Ok(false);
+    }
+    Ok(begin_restore(&SystemFolder::claim(data_dir)?)?)
+}
+
+fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
+    if !data_dir.exists() || has_node_data(&SystemFolder::look(data_dir)?)? {
+        return Ok(false);
+    }
+    Ok(abandon_restore(&SystemFolder::claim(data_dir)?)?)
 }
 
 /// Adds the path of the backup to an error.

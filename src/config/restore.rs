@@ -56,9 +56,7 @@ impl NodeFolder {
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
         let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
-        if let Some(file) = &earlier {
-            file.begin_restore()?;
-        }
+        self.begin_restore()?;
         backup.check_database()?;
         let owner = backup.owner().clone();
         let authority = self.authority_for(&owner, options)?;

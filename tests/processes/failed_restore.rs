@@ -115,7 +115,8 @@ fn failed_restore_into_a_new_directory_keeps_init_out_and_can_be_repeated() {
     assert!(!Path::new(&folder).join("node.yaml").exists());
     let refused =
         text(&rivven(&["init", "--cluster", "prod", "--address", &address, "--folder", &folder]).stderr);
-    assert!(refused.contains("a restore that did not finish"), "{refused}");
+    assert!(refused.contains("--abandon"), "{refused}");
+    assert!(succeeds(&["restore", "--abandon", "--folder", &folder]).contains("is abandoned"));
     succeeded(&with_input(&restore, &fs::read(site.path("whole")).unwrap()));
     succeeds(&["verify", "--config", &site.path("new/node.yaml")]);
 }

@@ -129,7 +129,12 @@ impl Options {
         if let Some(node) = self.stopped_node(config)? {
             match self.of_cluster_without(&node, out).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
-                Err(OnlineFailure::Failed(failure)) => return Err(failure),
+                Err(OnlineFailure::Failed(Failure(reason))) => {
+                    let (id, data_dir) = (node.settings.node_id, node.runnable.data_dir.display());
+                    return Err(Failure(format!(
+                        "{reason}\nNode {id} is stopped. If it has the missing records, start it, or save it alone with `--data-dir {data_dir}`"
+                    )));
+                }
                 Err(OnlineFailure::Unavailable(reason)) if is_stopped(&node) => {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
                     return Ok((Source::StoppedNode, self.of_node(out)?));

@@ -65,7 +65,13 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     let Some(from) = &options.from else { return abandon(&config) };
     let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
     // An error here is either reported by the restore itself, or says less than the error of the restore.
-    let keep_from_starting = || existing.as_ref().filter(|file| file.begin_restore().unwrap_or(false));
+    let keep_from_starting = || match &existing {
+        Some(file) => file.begin_restore().ok()?.then(|| file.runnable.data_dir.clone()),
+        None if config.ends_with("node.yaml") => {
+            folder_of(&config).ok()?.begin_restore().ok()?.then(|| config.with_file_name("data"))
+        }
+        None => None,
+    };
     // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
     if options.yes {
         keep_from_starting();
@@ -74,8 +80,8 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
         Ok(Outcome::Restored) => Ok(()),
         Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
         Err(Failure(reason)) => Err(Failure(match keep_from_starting() {
-            Some(file) => {
-                let place = file.runnable.data_dir.display().to_string();
+            Some(data_dir) => {
+                let place = data_dir.display().to_string();
                 format!("{reason}\n{}", StorageError::Unfinished { place })
             }
             None => reason,
@@ -84,15 +90,15 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
 }
 
 fn abandon(config: &Path) -> Result<(), Failure> {
-    if !config.exists() {
-        return Err(Failure(format!(
-            "{} does not exist: name the node's file with --config; to abandon a restore into a new directory, delete that directory",
-            config.display()
-        )));
-    }
-    let file = NodeFile::read(config)?;
-    let data_dir = file.runnable.data_dir.display();
-    if file.abandon_restore()? {
+    let (is_abandoned, data_dir) =
+        if config.ends_with("node.yaml") && !config.exists() && config.with_file_name("data").exists() {
+            (folder_of(config)?.abandon_restore()?, config.with_file_name("data"))
+        } else {
+            let file = NodeFile::read(config)?;
+            (file.abandon_restore()?, file.runnable.data_dir)
+        };
+    let data_dir = data_dir.display();
+    if is_abandoned {
         println!(
             "the restore is abandoned, and {data_dir} has no data. A node that starts there can bootstrap an empty cluster"
         );
@@ -100,6 +106,10 @@ fn abandon(config: &Path) -> Result<(), Failure> {
         println!("{data_dir} contains no unfinished restore; nothing was changed");
     }
     Ok(())
+}
+
+fn folder_of(config: &Path) -> Result<NodeFolder, Failure> {
+    Ok(NodeFolder::open(config.parent().unwrap_or(config))?)
 }
 
 enum Outcome {
@@ -147,7 +157,7 @@ fn confirm_and_restore(
     }
     let restored = match configured {
         Some(file) => file.restore_backup(backup),
-        None => NodeFolder::open(config.parent().unwrap_or(config))?.restore(backup, &options.of_folder()),
+        None => folder_of(config)?.restore(backup, &options.of_folder()),
     };
     let contents = restored.map_err(|error| {
         let is_of_file = matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));

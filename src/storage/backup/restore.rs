@@ -11,6 +11,7 @@ use crate::application::state_machine::{DatabaseError, Stored};
 use crate::base::id::{Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
 use crate::base::time::WallSeconds;
+use crate::formation::FormationState;
 use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::{Copies, Metadata};
@@ -151,6 +152,16 @@ impl<R: Read> Backup<R> {
         Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
     }
 
+    /// Returns the standing of the restored node. With another disk token, the node's replicas would count as lost.
+    fn standing(&self) -> Result<FormationState, StartError> {
+        let Some(cluster) = self.head.standing.cluster().filter(|_| self.owner != self.head.owner).cloned()
+        else {
+            return Ok(self.head.standing.clone());
+        };
+        let token = self.durable().metadata()?.node(self.owner.node).map(|record| record.token);
+        Ok(FormationState::Joined { cluster, token: token.unwrap_or_default() })
+    }
+
     /// Restores the backup into an empty storage. The node becomes the only voter of its cluster.
     ///
     /// If this fails, discard the storage.
@@ -176,7 +187,7 @@ impl<R: Read> Backup<R> {
         if let Some(snapshot) = &batch.snapshot {
             storage.save(snapshot)?;
         }
-        let standing = Some(self.head.standing.clone());
+        let standing = Some(self.standing()?);
         storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
         Ok(Contents { owner: self.owner, last, partitions: logs.ends.len(), record_bytes: logs.record_bytes })
     }

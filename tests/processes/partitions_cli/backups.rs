@@ -165,6 +165,41 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
 }
 
 /// A new node is ready before it has raised the feature level that tokens need.
+/// The first node and one that has joined have different disk tokens, and only one of them has supplied the backup.
+#[test]
+fn backup_of_a_cluster_is_restored_in_the_directory_of_any_member() {
+    let mut nodes = Nodes::prepare("");
+    let (folders, backup) = ([nodes.path("first"), nodes.path("second")], nodes.path("backup"));
+    let made =
+        succeeds(&["init", "--cluster", "prod", "--address", &nodes.address(1), "--folder", &folders[0]]);
+    let token = made.split_whitespace().skip_while(|word| *word != "--token").nth(1).expect("a token");
+    nodes.run_in(&folders[0], 1);
+    succeeds(&[
+        "join",
+        &nodes.address(1),
+        "--token",
+        token,
+        "--address",
+        &nodes.address(2),
+        "--folder",
+        &folders[1],
+    ]);
+    nodes.run_in(&folders[1], 2);
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2]);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "2", "--replicas", "1"], 1);
+    fed(&["produce", "orders", "--config", &nodes.config(1)], "tea\nwater\n");
+    succeeds(&["backup", "--config", &format!("{}/node.yaml", folders[0]), "--out", &backup]);
+    [1, 2].into_iter().for_each(|node| nodes.kill(node));
+    for (folder, node) in folders.iter().zip(1..) {
+        fs::remove_dir_all(format!("{folder}/data")).expect("it is ours");
+        let told = succeeds(&["restore", "--folder", folder, "--from", &backup, "--unsafe", "--yes"]);
+        assert!(told.contains(&format!("node {node} is restored")), "{told}");
+        nodes.run_in(folder, node);
+        assert_eq!(nodes.lines("orders", node), ["tea", "water"]);
+        nodes.kill(node);
+    }
+}
+
 #[test]
 fn token_is_created_as_soon_as_a_new_cluster_is_ready() {
     let mut nodes = Nodes::prepare("");
