@@ -92,7 +92,8 @@ impl Nodes {
             };
             to == follower && commit > known
         });
-        self.put(key, 10);
+        let put = Command::Put(key.to_string().into(), vec![7; 10].into());
+        assert_eq!(self.cluster.propose(&codec::encode(&put).into(), 1), 1);
         drop(self.cluster.stop(follower));
         self.cluster.loses = Box::new(|_, _| false);
     }
@@ -180,8 +181,10 @@ fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
     drop(nodes.cluster.stop(fetching));
     (0..25).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
     nodes.put_and_stop_before_commit(other, 25);
+    let snapshot = nodes.cluster.request(Caller::Operator, Request::snapshot());
+    nodes.cluster.input(leader, snapshot);
+    nodes.cluster.settle();
     nodes.start(fetching, &fetching.to_string()).unwrap();
-    nodes.cluster.ask(leader, Caller::Operator, Request::snapshot());
     nodes.cluster.pass(5 * SECOND);
     assert!(nodes.fetched(fetching) > Some(0));
     drop(nodes.cluster.stop(leader));

@@ -94,7 +94,7 @@ fn new_leader_below_min_isr_serves_committed_records_but_reports_no_end() {
     let next = Consume { from: Offset::new(1), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
     for ask in [PartitionRequest::Offsets, PartitionRequest::Consume(next)] {
         let request = world.ask(2, 0, ask);
-        world.run();
+        world.sleep(100);
         assert_eq!(world.replies[&request], Err(PartitionRequestError::NotAvailable));
     }
     world.restart(3);
