@@ -856,6 +856,7 @@ impl Checkers {
             let verdict = self.copies.committed(at);
             self.note(verdict);
             if let Some((ordered, state)) = self.copies.take_ordered() {
+                self.records.ordered(&ordered.deltas);
                 let verdict = self.controller.ordered(&ordered, state);
                 self.note(verdict);
             }

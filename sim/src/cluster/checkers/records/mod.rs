@@ -233,12 +233,19 @@ impl Records {
         *latest = wall.max(*latest);
     }
 
-    /// Records changes of the metadata on `node`.
-    pub fn changed(&mut self, node: u64, deltas: &[Delta]) {
+    /// Records changes of the metadata that are committed, even if no node has applied them yet.
+    pub fn ordered(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
                 self.given_up.insert(*partition);
             }
+        }
+    }
+
+    /// Records changes of the metadata on `node`.
+    pub fn changed(&mut self, node: u64, deltas: &[Delta]) {
+        self.ordered(deltas);
+        for delta in deltas {
             if let Delta::Topic(topic) = delta {
                 self.retained.changed(node, *topic);
             }
