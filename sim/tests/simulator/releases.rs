@@ -21,12 +21,14 @@ fn nodes_of_another_binary_complete_a_rolling_upgrade() {
         let options = Options { release: Some(release.clone()), ..Options::default() };
         Some(run(&upgrade(seed)?, options))
     };
-    let reports: Vec<_> = (1..=60).filter_map(play).collect();
+    // In seed 519, a partition changes while only nodes of the other binary know the latest metadata.
+    let seeds = (1..=60).chain([519]);
+    let reports: Vec<_> = seeds.clone().filter_map(play).collect();
     assert!(reports.len() >= 5, "{} upgrades", reports.len());
     for report in &reports {
         assert_eq!(report.violation, None);
         assert!(report.restarts > 0 && report.history.counts().done > 0);
     }
-    let again: Vec<u64> = (1..=60).filter_map(play).map(|report| report.hash).collect();
+    let again: Vec<u64> = seeds.filter_map(play).map(|report| report.hash).collect();
     assert_eq!(again, reports.iter().map(|report| report.hash).collect::<Vec<_>>(), "the same traces");
 }

@@ -100,6 +100,11 @@ impl Features {
         self.nodes.get(&node).is_some_and(|(understood, _)| *understood == FEATURE_LEVEL)
     }
 
+    /// Checks whether the process of `node` supports this feature level.
+    pub fn supports(&self, node: u64, level: u16) -> bool {
+        self.nodes.get(&node).is_some_and(|(understood, _)| *understood >= level)
+    }
+
     /// Checks that `node`, which has not halted, supports the feature level of its state.
     pub fn runs_at(&self, node: u64, level: u16) -> Verdict {
         match self.nodes.get(&node).filter(|(understood, _)| *understood < level) {

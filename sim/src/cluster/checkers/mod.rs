@@ -66,6 +66,7 @@ mod watches;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
@@ -578,7 +579,10 @@ impl Checkers {
             self.hears(node, from.value(), message);
         }
         self.read_indexes.input(node, input, self.commit);
-        self.access.input(node, input);
+        // Earlier releases have no access control, and serve removed nodes.
+        if self.features.supports(node, ACCESS_CONTROL) {
+            self.access.input(node, input);
+        }
         self.steps.input(node, input);
         self.compaction.input(node, input, self.now);
         self.records.input(input);

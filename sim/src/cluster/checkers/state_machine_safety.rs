@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Answer, Refusal, TRANSACTIONS, Transacted, decode_answer};
+use rivven_cluster::kv::{Transacted, decode_answer};
 use rivven_cluster::node::WriteBatch;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::transactions::{is_answer_of_first_release, is_too_early};
 use super::{Rule, Verdict, broken};
 use crate::cluster::workload::app::{Application, Executed, Ticket};
 
@@ -129,18 +130,14 @@ impl StateMachineSafety {
     }
 }
 
-/// Returns whether two nodes have rejected the same transaction for the feature level, and one of them runs release 0.1.0.
-///
-/// That release knows no transactions, so it calls one malformed. Neither node has changed a key.
+/// Returns whether two nodes have rejected the same transaction, one for the feature level and one as unknown.
 fn reject_alike(one: &Executed, other: &Executed) -> bool {
-    let is_malformed =
-        |executed: &Executed| matches!(Answer::decode(&executed.answer), Ok(Answer::Malformed));
-    let is_too_early = |executed: &Executed| {
-        let answer = decode_answer::<Transacted>(&executed.answer);
-        matches!(answer, Ok(Err(Refusal::FeatureLevel { level })) if level < TRANSACTIONS)
+    let are_alike = |earlier: &Executed, later: &Executed| {
+        is_answer_of_first_release(&earlier.answer)
+            && matches!(decode_answer::<Transacted>(&later.answer), Ok(Err(refusal)) if is_too_early(&refusal))
     };
     (one.version, &one.command) == (other.version, &other.command)
-        && ((is_malformed(one) && is_too_early(other)) || (is_too_early(one) && is_malformed(other)))
+        && (are_alike(one, other) || are_alike(other, one))
 }
 
 /// Describes what `node` executed differently than a node before it.

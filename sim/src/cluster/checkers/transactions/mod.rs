@@ -13,7 +13,8 @@ use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    Command, Entry, Operation, Outcome, Page, Range, Refusal, Transacted, Transaction, decode_answer,
+    Answer, Command, Entry, Operation, Outcome, Page, Range, Refusal, TRANSACTIONS, Transacted, Transaction,
+    decode_answer,
 };
 
 pub use self::model::Applied;
@@ -78,6 +79,16 @@ fn agrees(found: &Transacted, expected: &Transacted) -> bool {
     };
     (found.is_met, found.at, found.outcomes.len()) == (expected.is_met, expected.at, expected.outcomes.len())
         && found.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
+}
+
+/// Returns whether a node has called a transaction malformed, as release 0.1.0 does, which knows none.
+pub(super) fn is_answer_of_first_release(answer: &[u8]) -> bool {
+    matches!(Answer::decode(answer), Ok(Answer::Malformed))
+}
+
+/// Returns whether a transaction was rejected at a feature level at which that release can still run.
+pub(super) fn is_too_early(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::FeatureLevel { level } if *level < TRANSACTIONS)
 }
 
 /// Times when a client called, and when it was answered, in nanoseconds.
@@ -164,8 +175,10 @@ impl Transactions {
 
     fn judge_answers(&self, read: LogIndex, applied: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=read) {
+            let is_unknown = is_answer_of_first_release(answer);
             let (answer, expected) = (decode_answer::<Transacted>(answer).ok(), self.answers.get(at));
             let is_right = match (&answer, expected) {
+                (None, Some(Err(refusal))) => is_unknown && is_too_early(refusal),
                 (Some(Ok(found)), Some(Ok(expected))) => agrees(found, expected),
                 (found, expected) => found.as_ref() == expected,
             };
