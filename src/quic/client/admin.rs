@@ -18,6 +18,8 @@ use crate::raft::{ChangeError, Step};
 
 /// Interval between two checks whether a change has taken effect.
 const INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between two attempts to remove a node with the only copy of a partition. The audit log has each of them.
+const ONLY_COPY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// # Administration
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
@@ -151,6 +153,7 @@ impl Client {
             match refused {
                 _ if is_done(&now) => return Ok(now),
                 Some(rejection) if !passes || Instant::now() >= deadline => return Err(rejection.into()),
+                Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_INTERVAL).await,
                 _ => sleep(INTERVAL).await,
             }
         }

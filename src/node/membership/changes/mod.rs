@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use self::enrolling::{has_last_copy, is_enrolling, silence, tend_enrollment};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId};
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
@@ -268,9 +269,14 @@ impl MemberTracker {
             |node: NodeId| active.contains(&node) && next.contains(node) && !next.removed().contains(&node);
         for node in change.leavers().filter(|node| active.contains(node)) {
             if let Some((topic, number)) = metadata.partitions_lost_with(node, stays).next() {
+                let record =
+                    metadata.topic_named(topic).and_then(|(_, topic)| topic.partitions.get(to_usize(number)));
+                let down = record.and_then(|record| record.replicas.iter().find(|it| !active.contains(it)));
+                let first =
+                    down.map_or_else(String::new, |down| format!("start or remove node {down}, and then "));
                 return Err(Rejection::OnlyCopy(format!(
-                    "no running node but node {node} has a complete copy of partition {number} of topic {topic:?}; drain it \
-                     first with `node drain {node}`, or delete the topic"
+                    "no running node but node {node} has a complete copy of partition {number} of topic {topic:?}; {first}run \
+                     `node drain {node}`, or delete the topic"
                 )));
             }
         }
