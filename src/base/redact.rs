@@ -88,7 +88,8 @@ fn is_line_break(gap: &str) -> bool {
 
 fn is_encoded(word: &str) -> bool {
     let is_hexadecimal = |part: &[u8]| part.iter().all(u8::is_ascii_hexdigit);
-    let is_path = word.starts_with('/') && word.split('/').all(|name| name.len() <= NAME_LENGTH_MAX);
+    let is_path =
+        word.matches('/').count() >= SLASHES_MIN && word.split('/').all(|name| name.len() <= NAME_LENGTH_MAX);
     word.contains(ED25519_PREFIX)
         || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(is_random))
         || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
@@ -125,6 +126,8 @@ const PEM_MARKERS: [&str; 2] = ["-----BEGIN", "KEY-----"];
 const ED25519_PREFIX: &str = "MC4CAQAw";
 /// Number of characters that are judged together. The shortest key has 43 in base64.
 const BASE64_WINDOW: usize = 32;
+/// Number of slashes from which a word may be a path. A line of base64 has one on average.
+const SLASHES_MIN: usize = 3;
 /// Length up to which the names in a path may look random. Every key in DER begins with a longer run without a slash.
 const NAME_LENGTH_MAX: usize = 20;
 /// Changes between upper case, lower case and digits in a window. Base64 has 19 on average, and camel case about 9.
@@ -187,7 +190,8 @@ mod tests {
             "/Users/JohnSmith/MyProjects/RivvenCluster/NodeOne/node.yaml",
             "/mnt/DATA/RIVVEN/prod-cluster/node1/data/log-0000000000000001",
             "/srv/K8sProdEuWest1/RivvenV2/AppNode01/Cfg/node.yaml",
-            "/home/ci/_work/MyApp/MyApp/e2eTests/Run42/Node1/node.yaml",
+            "/srv/v1.2/K8sProdEuWest1/RivvenV2/AppNode01/Cfg/node.yaml",
+            "home/ci/_work/MyApp/MyApp/e2eTests/Run42/Node1/node.yaml",
             "/tmp/.tmpA1bC2d/first/authority/ca.pem",
             "/var/lib/kubelet/pods/3f2b8c1e-9d4a-4e6f-b7a1-0c5d2e8f9a3b/volumes",
             &format!("/var/lib/docker/volumes/{}/_data", "3f2b8c1e".repeat(8)),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rivven_cluster::config::{DataState, NodeFile, NodeFileError, check_address, prepare};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::StartError;
+use rivven_cluster::primitives::redact;
 use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, SystemResolver};
 use rustix::fs::Access;
 use tokio::time::timeout;
@@ -37,7 +38,8 @@ type Finding = (String, Result<String, String>);
 pub async fn check(options: &Options) -> Result<(), Failure> {
     let file = NodeFile::read(&options.config)?;
     let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
-    print!("{}", file.effective());
+    // A key may have been pasted in place of a path.
+    file.effective().lines().for_each(|line| println!("{}", redact(line)));
     let mut problems = 0;
     for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
         match found {
