@@ -176,7 +176,8 @@ impl NodeFolder {
         template::check_address(address).map_err(FolderError::Invalid)?;
         let (lock, data) = (self.lock()?, self.path.join("data"));
         self.check_no_restore()?;
-        let has_run = data.join("lock").exists() || has_store(&data).unwrap_or(true);
+        let has_run =
+            (self.file().exists() && data.join("lock").exists()) || has_store(&data).unwrap_or(true);
         if self.file().exists() && !self.path.join(FIRST_TOKEN).exists() || has_run {
             return Err(self.occupied(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),

@@ -208,7 +208,7 @@ fn begin_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
 }
 
 fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
-    if !data_dir.exists() || has_node_data(&SystemFolder::look(data_dir)?)? {
+    if !data_dir.exists() || check_restored(&SystemFolder::look(data_dir)?).is_ok() {
         return Ok(false);
     }
     Ok(abandon_restore(&SystemFolder::claim(data_dir)?)?)

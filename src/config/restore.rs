@@ -56,7 +56,11 @@ impl NodeFolder {
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
         let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
-        self.begin_restore()?;
+        if earlier.is_some() || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY))
+        {
+            // Otherwise the restore fails for lack of a CA, and `init` is the next step.
+            self.begin_restore()?;
+        }
         backup.check_database()?;
         let owner = backup.owner().clone();
         let authority = self.authority_for(&owner, options)?;

@@ -122,6 +122,21 @@ fn failed_restore_into_a_new_directory_keeps_init_out_and_can_be_repeated() {
 }
 
 #[test]
+fn init_works_after_a_restore_without_a_ca_and_after_an_abandoned_one() {
+    let site = Site::new();
+    let restore = |folder: &str, more: &[&str]| {
+        let (folder, backup) = (site.path(folder), site.path("cut"));
+        let restore = ["restore", "--folder", &folder, "--from", &backup, "--unsafe", "--yes"];
+        assert!(!rivven(&[&restore, more].concat()).status.success());
+    };
+    restore("first", &[]);
+    site.init("first", "prod");
+    restore("second", &["--authority", &site.path("")]);
+    succeeds(&["restore", "--abandon", "--folder", &site.path("second")]);
+    site.init("second", "prod");
+}
+
+#[test]
 fn refused_or_declined_restore_changes_nothing() {
     let site = Site::new();
     let (config, data) = (site.0.config(1), PathBuf::from(site.path("data-1")));

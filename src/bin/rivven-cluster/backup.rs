@@ -112,13 +112,17 @@ enum Source {
 enum OnlineFailure {
     /// The cluster cannot be reached, or refuses. The output is still empty.
     Unavailable(Failure),
-    /// The backup itself has failed.
+    /// Some records cannot be read.
+    Incomplete(Failure),
+    /// The backup has failed for another reason.
     Failed(Failure),
 }
 
 impl From<OnlineFailure> for Failure {
     fn from(failure: OnlineFailure) -> Failure {
-        let (OnlineFailure::Unavailable(failure) | OnlineFailure::Failed(failure)) = failure;
+        let (OnlineFailure::Unavailable(failure)
+        | OnlineFailure::Incomplete(failure)
+        | OnlineFailure::Failed(failure)) = failure;
         failure
     }
 }
@@ -129,11 +133,9 @@ impl Options {
         if let Some(node) = self.stopped_node(config)? {
             match self.of_cluster_without(&node, out).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
-                Err(OnlineFailure::Failed(Failure(reason))) => {
-                    let (id, data_dir) = (node.settings.node_id, node.runnable.data_dir.display());
-                    return Err(Failure(format!(
-                        "{reason}\nNode {id} is stopped. If it has the missing records, start it, or save it alone with `--data-dir {data_dir}`"
-                    )));
+                Err(OnlineFailure::Failed(failure)) => return Err(failure),
+                Err(OnlineFailure::Incomplete(failure)) => {
+                    return Err(Failure(format!("{failure}\n{}", advice(&node)?)));
                 }
                 Err(OnlineFailure::Unavailable(reason)) if is_stopped(&node) => {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
@@ -185,6 +187,9 @@ impl Options {
             Ok(report) => Ok(report),
             Err(OnlineBackupError::Client(error)) if !stream.has_begun => {
                 Err(OnlineFailure::Unavailable(error.into()))
+            }
+            Err(OnlineBackupError::Backup(gap @ BackupError::Gap(_))) => {
+                Err(OnlineFailure::Incomplete(gap.into()))
             }
             Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Failed(self.explain(error))),
             Err(error) => Err(OnlineFailure::Failed(error.into())),
@@ -251,6 +256,17 @@ impl Options {
         let is_of_file = matches!(error, BackupError::Io(_));
         if is_of_file { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
     }
+}
+
+/// Says how to save records that only a stopped node has.
+fn advice(node: &NodeFile) -> Result<String, Failure> {
+    let credentials = node.settings.credentials(&node.path, &node.runnable.tls.files())?;
+    let (id, cluster, data_dir) =
+        (node.settings.node_id, &credentials.identity().cluster, node.runnable.data_dir.display());
+    Ok(format!(
+        "Node {id} is stopped. If it has the missing records, start it, or save it alone with `backup --data-dir {data_dir} \
+         --cluster {cluster} --node {id} --out FILE`"
+    ))
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.

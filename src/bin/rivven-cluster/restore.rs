@@ -67,7 +67,10 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     // An error here is either reported by the restore itself, or says less than the error of the restore.
     let keep_from_starting = || match &existing {
         Some(file) => file.begin_restore().ok()?.then(|| file.runnable.data_dir.clone()),
-        None if config.ends_with("node.yaml") => {
+        // Without a CA, `init` is the next step.
+        None if config.ends_with("node.yaml")
+            && (options.authority.is_some() || config.with_file_name("authority").exists()) =>
+        {
             folder_of(&config).ok()?.begin_restore().ok()?.then(|| config.with_file_name("data"))
         }
         None => None,
