@@ -84,17 +84,20 @@ impl Nodes {
 
     /// Commits a command, and stops a follower that has stored it but not learned that it is committed.
     fn put_and_stop_before_commit(&mut self, follower: u64, key: u64) {
-        let known = self.cluster.nodes[&follower].indexes().unwrap().commit;
         self.cluster.loses = Box::new(move |to, message| {
-            let Message::Raft(message) = message else { return false };
-            let (Body::Append { commit, .. } | Body::Heartbeat { commit, .. }) = message.body else {
-                return false;
-            };
-            to == follower && commit > known
+            let has_entries =
+                |body: &Body| matches!(body, Body::Append { entries, .. } if !entries.is_empty());
+            to == follower && matches!(message, Message::Raft(message) if !has_entries(&message.body))
         });
         let put = Command::Put(key.to_string().into(), vec![7; 10].into());
-        assert_eq!(self.cluster.propose(&codec::encode(&put).into(), 1), 1);
-        drop(self.cluster.stop(follower));
+        let put = self
+            .cluster
+            .request(Caller::Client, Request::Propose(Proposal::Command(codec::encode(&put).into())));
+        self.cluster.input(self.cluster.leader(), put);
+        self.cluster.pass(SECOND / 20);
+        assert!(matches!(self.cluster.replies.pop(), Some((_, Reply::Done { .. }))));
+        let stopped = self.cluster.stop(follower).indexes().unwrap();
+        assert!(stopped.commit < stopped.last);
         self.cluster.loses = Box::new(|_, _| false);
     }
 
@@ -183,7 +186,7 @@ fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
     nodes.put_and_stop_before_commit(other, 25);
     let snapshot = nodes.cluster.request(Caller::Operator, Request::snapshot());
     nodes.cluster.input(leader, snapshot);
-    nodes.cluster.settle();
+    nodes.cluster.pass(SECOND / 20);
     nodes.start(fetching, &fetching.to_string()).unwrap();
     nodes.cluster.pass(5 * SECOND);
     assert!(nodes.fetched(fetching) > Some(0));
@@ -203,13 +206,14 @@ fn majority_commits_although_the_copy_of_its_fetching_node_is_ahead_of_the_new_l
     nodes.cluster.ask(leader, Caller::Operator, Request::snapshot());
     nodes.put_and_stop_before_commit(other, 25);
     nodes.start(fetching, &fetching.to_string()).unwrap();
-    nodes.cluster.pass(5 * SECOND);
-    // The copy ends, but the snapshot that belongs to it never arrives.
-    nodes.cluster.loses = Box::new(|_, message| matches!(message, Message::Transfer(_)));
-    nodes.cluster.pass(40 * SECOND);
-    assert!(nodes.fetched(fetching) > Some(400_000));
+    // The copy ends, but the leader is lost before it sends the snapshot that belongs to it.
+    let is_ahead = (0..6000).any(|_| {
+        nodes.cluster.pass(SECOND / 100);
+        let ready = nodes.cluster.nodes[&fetching].health().ready;
+        matches!(ready, Err(NotReady::FetchingState { gap: StateGap::Ahead, .. }))
+    });
+    assert!(is_ahead);
     drop(nodes.cluster.stop(leader));
-    nodes.cluster.loses = Box::new(|_, _| false);
     nodes.start(other, &other.to_string()).unwrap();
     nodes.cluster.pass(60 * SECOND);
     nodes.put(26, 10);
