@@ -19,11 +19,20 @@ impl Checkers {
         )
     }
 
+    /// Returns whether the running nodes that an operator wants to remove have all complete copies of a partition.
+    fn would_removal_lose_records(&self, others: &BTreeSet<u64>) -> bool {
+        let Some(metadata) = newest_metadata(&self.copies, &self.metadata) else { return false };
+        let runs = |node: NodeId| others.contains(&node.value());
+        let stays = |node: NodeId| runs(node) && !self.to_remove.contains(&node);
+        let mut leavers = self.to_remove.iter().copied().filter(|node| runs(*node));
+        leavers.any(|node| metadata.partitions_lost_with(node, stays).next().is_some())
+    }
+
     /// Checks that the cluster has recovered after the faults. `others` are the nodes that are not lost.
     /// - The cluster has formed.
     /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
     /// - They have applied everything that any node has applied.
-    /// - No membership change is half done, and no removal is pending.
+    /// - No membership change is half done, and no removal is pending unless it would lose records.
     /// - The sessions of the coordination workload have ended.
     /// - Nodes that gossip see each other as live.
     /// - Metadata and partitions have settled.
@@ -44,7 +53,8 @@ impl Checkers {
         if members.is_joint() {
             return Err("a change of the members is half done".to_owned());
         }
-        if let Some(node) = self.to_remove.iter().find(|node| members.contains(**node)) {
+        let pending = self.to_remove.iter().find(|node| members.contains(**node));
+        if let Some(node) = pending.filter(|_| !self.would_removal_lose_records(others)) {
             return Err(format!("node {node} is still a member, which an operator wants to remove"));
         }
         if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Caller, Members, Part};
+use rivven_cluster::node::{Caller, Members, Part, Rejection};
 use rivven_cluster::partition::metadata::Outcome;
 use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::Step;
@@ -20,7 +20,7 @@ use crate::kit::faults::{Fault, Window};
 const INTERVAL: Duration = Duration::from_millis(150);
 
 /// Requests the change of a fault until it is done or the fault ends. The removal of several voters is requested until it is
-/// done.
+/// done, or until the healed cluster refuses it because it would lose records.
 pub(super) async fn request(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     let (client, mut ends) = (actor.open(Caller::Operator), window.ends);
@@ -31,10 +31,13 @@ pub(super) async fn request(actor: Actor, window: Window) {
     while actor.millis_elapsed() < ends {
         if window.fault == Fault::Reassignments {
             reassign(&actor, &client, &window).await;
-        } else if ask(&client, &window.fault).await == Ok(true) {
-            return actor.count(&window);
-        } else {
-            sleep(INTERVAL).await;
+            continue;
+        }
+        let is_over = actor.millis_elapsed() >= actor.shape().work_until;
+        match ask(&client, &window.fault).await {
+            Ok(true) => return actor.count(&window),
+            Err(ClientError::Rejected(Rejection::OnlyCopy(_))) if is_over => return,
+            Ok(false) | Err(_) => sleep(INTERVAL).await,
         }
     }
 }
