@@ -7,6 +7,10 @@ use std::sync::Mutex;
 
 use rivven_cluster::primitives::{lock, redact};
 
+/// Precedes the measurements of a binary that was built without `--release`.
+pub const DEBUG_BUILD: &str =
+    "note: this is a debug build, so its times are not those of the product; measure with a release build";
+
 /// The first write error, except that of a closed pipe.
 static PROBLEM: Mutex<Option<String>> = Mutex::new(None);
 

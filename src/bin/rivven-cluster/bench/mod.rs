@@ -194,6 +194,9 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
             "--rate and --counts do not support --op consume; use write, read or produce".to_owned(),
         ));
     }
+    if cfg!(debug_assertions) {
+        eprintln!("{}", crate::output::DEBUG_BUILD);
+    }
     // A name without a directory would be searched in PATH.
     let find = |program: &PathBuf| {
         program.canonicalize().map_err(|error| Failure(format!("cannot find {}: {error}", program.display())))

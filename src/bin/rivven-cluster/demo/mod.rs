@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use self::workload::{Ledger, Workload};
 use crate::cluster::{Cluster, Observed};
-use crate::output::Failure;
+use crate::output::{DEBUG_BUILD, Failure};
 
 /// Maximum time for a single step. After that the demo fails.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,7 +38,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Start three nodes, kill the leader, and verify that no write is lost.
 ///
 /// Runs three processes on this host under load, and checks every acknowledged write and record against all nodes.
-/// Takes about ten seconds, and deletes its files afterwards.
+/// Takes less than a minute, and deletes its files afterwards.
 #[derive(clap::Args)]
 pub struct Options {
     /// Number of commands to send in each round.
@@ -64,6 +64,9 @@ pub struct Options {
 pub async fn demo(options: &Options) -> Result<(), Failure> {
     if options.commands < 2 || options.clients == 0 || options.rounds == 0 {
         return Err(Failure("the demo needs at least 2 commands, 1 client and 1 round".to_owned()));
+    }
+    if cfg!(debug_assertions) {
+        println!("{DEBUG_BUILD}");
     }
     let more = RAFT.to_owned() + PARTITIONING;
     let mut cluster = Cluster::start(&std::env::temp_dir(), &more).await?;
@@ -236,7 +239,9 @@ async fn within_time<T>(time: Duration, what: &str, work: impl Future<Output = T
 }
 
 fn progress(commands: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len}, {per_sec}");
+    let template =
+        if cfg!(debug_assertions) { "{bar:40} {pos}/{len}" } else { "{bar:40} {pos}/{len}, {per_sec}" };
+    let style = ProgressStyle::with_template(template);
     let bar = ProgressBar::new(commands);
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     bar
