@@ -39,6 +39,8 @@ pub(super) enum Stage {
     SmallReplicas,
     /// A single test.
     Test,
+    /// Only its [regression test](Mutant::regression), because few seeds reach the bug.
+    Regression,
 }
 
 /// A mutant: a known bug.
@@ -64,12 +66,22 @@ pub(super) struct Mutant {
     /// `tests/`.
     #[serde(default)]
     pub(super) test: String,
+    /// Name of the test in `sim/tests/simulator/seeds.rs` that replays this bug. It must fail, too.
+    #[serde(default)]
+    pub(super) regression: Option<String>,
     /// Whether the bug must be found within ten seeds. If it is not, the simulator is broken.
     #[serde(default)]
     pub(super) canary: bool,
     /// Number that selects it at runtime. `None` if it needs a build of its own.
     #[serde(skip)]
     pub(super) number: Option<usize>,
+}
+
+impl Stage {
+    /// Returns whether the simulator searches for the mutant, instead of a test.
+    pub(super) fn is_hunted(self) -> bool {
+        !matches!(self, Stage::Test | Stage::Regression)
+    }
 }
 
 impl Mutant {
@@ -84,6 +96,10 @@ pub(super) fn load(file: &Path, only: &[String]) -> Result<Vec<Mutant>, String> 
     let list: List = toml::from_str(&read(file)?).map_err(|error| format!("{place}: {error}"))?;
     if let Some(unknown) = only.iter().find(|id| list.mutant.iter().all(|mutant| mutant.id != **id)) {
         return Err(format!("{place} has no mutant called {unknown}"));
+    }
+    let lacks_test = |mutant: &&Mutant| mutant.world == Stage::Regression && mutant.regression.is_none();
+    if let Some(mutant) = list.mutant.iter().find(lacks_test) {
+        return Err(format!("{place}: mutant {} needs the name of its test in `regression`", mutant.id));
     }
     Ok(list.mutant.into_iter().filter(|mutant| only.is_empty() || only.contains(&mutant.id)).collect())
 }

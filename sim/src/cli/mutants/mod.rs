@@ -2,7 +2,8 @@
 //!
 //! The command copies the source tree and builds the copy [with all mutants in it](joined). It then enables one mutant
 //! at a time, and runs that build's `hunt` to search for a failing seed. A mutant that seeds do not reach names a test
-//! that must fail instead. Production code needs no hooks, because a mutant is a text replacement.
+//! that must fail instead. One that puts back the bug of a regression seed also names that test, which proves that the
+//! scenario still reaches the bug. Production code needs no hooks, because a mutant is a text replacement.
 
 mod joined;
 mod list;
@@ -23,10 +24,19 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let root = arguments.tree.clone().unwrap_or_else(project);
     let file = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
     let mut mutants = load(&file, &arguments.only)?;
+    if arguments.regressions {
+        mutants.retain(|mutant| mutant.regression.is_some());
+        if mutants.is_empty() {
+            return Err("none of these mutants has a regression test".to_owned());
+        }
+        for mutant in &mut mutants {
+            mutant.world = Stage::Regression;
+        }
+    }
     for mutant in &mutants {
         find(&read(&root.join(&mutant.file))?, mutant)?;
     }
-    let workshop = SourceCopy::open(&root, arguments)?;
+    let workshop = SourceCopy::open(&root, arguments, &mutants)?;
     workshop.join(&mut mutants)?;
     if !arguments.without_control || mutants.iter().any(|mutant| mutant.number.is_some()) {
         workshop.build_together(&mutants)?;
@@ -102,9 +112,8 @@ fn print_ablation(results: &[(&Mutant, Verdict)]) {
 
 /// Prints how much processor time the mutants survive. Those that a single test finds do not count.
 fn print_costs(results: &[(&Mutant, Verdict)]) {
-    let simulated = results
-        .iter()
-        .filter(|(mutant, verdict)| mutant.world != Stage::Test && verdict.catch.seed.is_some());
+    let simulated =
+        results.iter().filter(|(mutant, verdict)| mutant.world.is_hunted() && verdict.catch.seed.is_some());
     let mut costs: Vec<f64> = simulated.map(|(_, verdict)| verdict.catch.processor_seconds).collect();
     costs.sort_by(f64::total_cmp);
     let Some(last) = costs.len().checked_sub(1) else { return };
@@ -140,5 +149,11 @@ fn print_score(results: &[(&Mutant, Verdict)]) -> bool {
             println!("SURVIVES {}: {}", mutant.id, mutant.rule);
         }
     }
-    killed == results.len() && slow.is_empty()
+    let stale = results.iter().filter(|(_, verdict)| verdict.passes_its_regression_test);
+    let stale: Vec<&Mutant> = stale.map(|(mutant, _)| *mutant).collect();
+    for Mutant { id, regression, .. } in &stale {
+        let test = regression.as_deref().unwrap_or_default();
+        println!("STALE {test} passes with the mutant {id}: renew its scenario");
+    }
+    killed == results.len() && slow.is_empty() && stale.is_empty()
 }

@@ -28,6 +28,7 @@ const COPIED: &[&str] = &[
     "sim/Cargo.toml",
     "sim/src",
     "sim/examples",
+    "sim/tests",
     "fuzz",
 ];
 
@@ -44,13 +45,8 @@ const HUNT_MAX: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of runs, of all mutants together, for which the simulator is not optimized. Without optimization the
 /// build takes a third of the time, and each run several times as long.
 const UNOPTIMIZED_RUNS: u64 = 100;
-/// Settings of a build without optimization. Dependencies keep theirs, so that they are not built again.
-const UNOPTIMIZED: [&str; 4] = [
-    "--config",
-    "profile.dev.package.rivven-cluster.opt-level=0",
-    "--config",
-    "profile.dev.package.rivven-sim.opt-level=0",
-];
+/// Number of runs that a regression test counts as. Its scenario is longer than most.
+const REGRESSION_RUNS: u64 = 20;
 
 /// The arguments of `mutants`.
 #[derive(clap::Args)]
@@ -61,6 +57,9 @@ pub struct Arguments {
     /// Test only the mutant with this ID; may be repeated.
     #[arg(long, value_name = "ID")]
     pub(super) only: Vec<String>,
+    /// Check only that each regression seed fails with its mutant, and search for no mutant.
+    #[arg(long)]
+    pub(super) regressions: bool,
     /// Maximum number of seeds for each mutant.
     #[arg(long, default_value_t = 1000)]
     pub(super) seeds: u64,
@@ -92,6 +91,50 @@ pub(super) struct Verdict {
     pub(super) catch: HuntResult,
     /// Whether it was still found without each kind of fault.
     pub(super) ablated: BTreeMap<FaultKind, bool>,
+    /// Whether it has a regression test that does not detect it.
+    pub(super) passes_its_regression_test: bool,
+}
+
+/// The Cargo profile of the simulator in the copy. The tests of the library always use `dev`.
+#[derive(Clone, Copy)]
+enum Profile {
+    Dev,
+    Full,
+    Release,
+}
+
+impl Profile {
+    /// Chooses the profile that takes the least time for the build and the runs together.
+    fn choose(arguments: &Arguments, mutants: &[Mutant]) -> Profile {
+        let control = if arguments.without_control { 0 } else { CONTROL_SEEDS };
+        let per_hunt = arguments.seeds.saturating_add(arguments.runs).saturating_add(control);
+        let hunts = mutants.iter().filter(|mutant| mutant.world.is_hunted()).count();
+        let tests = mutants.iter().filter(|mutant| mutant.regression.is_some()).count();
+        let runs = to_u64(hunts).saturating_mul(per_hunt).saturating_add(to_u64(tests) * REGRESSION_RUNS);
+        if arguments.release {
+            Profile::Release
+        } else if runs > UNOPTIMIZED_RUNS {
+            Profile::Full
+        } else {
+            Profile::Dev
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Profile::Dev => "dev",
+            Profile::Full => "full",
+            Profile::Release => "release",
+        }
+    }
+
+    /// Returns its subdirectory of the target directory.
+    fn directory(self) -> &'static str {
+        match self {
+            Profile::Dev => "debug",
+            Profile::Full | Profile::Release => self.name(),
+        }
+    }
 }
 
 impl Stage {
@@ -106,7 +149,8 @@ impl Stage {
             | Stage::Swim
             | Stage::SmallMembers
             | Stage::SmallReplicas
-            | Stage::Test => 1,
+            | Stage::Test
+            | Stage::Regression => 1,
         }
     }
 
@@ -122,7 +166,8 @@ impl Stage {
             | Stage::Load
             | Stage::SmallMembers
             | Stage::SmallReplicas
-            | Stage::Test => CONTROL_SEEDS,
+            | Stage::Test
+            | Stage::Regression => CONTROL_SEEDS,
         }
     }
 }
@@ -132,26 +177,21 @@ pub struct SourceCopy {
     root: PathBuf,
     tree: PathBuf,
     target: PathBuf,
-    /// Whether the simulator is a release build.
-    is_release: bool,
+    profile: Profile,
     /// Whether the processor time of each hunt is measured, which then has one thread.
     measures_cost: bool,
-    /// Maximum number of runs for each mutant, with those for shrinking and for the control.
-    runs: u64,
 }
 
 impl SourceCopy {
     /// Copies the tree at `root`.
-    pub fn open(root: &Path, arguments: &Arguments) -> Result<SourceCopy, String> {
+    pub fn open(root: &Path, arguments: &Arguments, mutants: &[Mutant]) -> Result<SourceCopy, String> {
         let folder = root.join("target/mutants");
-        let control = if arguments.without_control { 0 } else { CONTROL_SEEDS };
         let workshop = SourceCopy {
             root: root.to_owned(),
             tree: folder.join("tree"),
             target: folder.join("build"),
-            is_release: arguments.release,
+            profile: Profile::choose(arguments, mutants),
             measures_cost: arguments.cost,
-            runs: arguments.seeds.saturating_add(arguments.runs).saturating_add(control),
         };
         workshop.copy_tree()?;
         Ok(workshop)
@@ -207,8 +247,15 @@ impl SourceCopy {
 
     /// Tests the program without a mutant. If it fails, failures with mutants prove nothing.
     pub fn control(&self, mutants: &[Mutant]) -> Result<(), String> {
+        for test in mutants.iter().filter_map(|mutant| mutant.regression.as_deref()) {
+            let sound = Mutant { id: "(none)".to_owned(), ..Mutant::default() };
+            if self.replay(&sound, test)?.seed.is_some() {
+                return Err(format!("the test {test} fails without any mutant; fix that first"));
+            }
+        }
+        let others = mutants.iter().filter(|mutant| mutant.world != Stage::Regression);
         let hunts: BTreeSet<(Stage, &[String], &str)> =
-            mutants.iter().map(|mutant| (mutant.world, &mutant.ignore[..], mutant.test.as_str())).collect();
+            others.map(|mutant| (mutant.world, &mutant.ignore[..], mutant.test.as_str())).collect();
         for (world, ignore, test) in hunts {
             let sound = Mutant {
                 id: "(none)".to_owned(),
@@ -249,7 +296,7 @@ impl SourceCopy {
         self.hunt_all(mutant, arguments)
     }
 
-    /// Returns a cargo command with the profile of the tests, so that their dependencies can be reused.
+    /// Returns a cargo command for the copy.
     fn cargo(&self, command: &str) -> Command {
         let mut cargo = Command::new("cargo");
         cargo.current_dir(&self.tree).args([command, "--quiet", "--target-dir"]).arg(&self.target);
@@ -269,23 +316,27 @@ impl SourceCopy {
             .collect();
         if !tests.is_empty() {
             let mut cargo = self.cargo("test");
-            cargo.args(UNOPTIMIZED).args(["-p", "rivven-cluster", "--no-run", "--lib"]);
+            cargo.args(["-p", "rivven-cluster", "--no-run", "--lib"]);
             for program in tests.into_iter().filter(|program| !program.is_empty()) {
                 cargo.args(["--test", program]);
             }
             succeed(&mut cargo)?;
         }
-        let hunted = mutants.iter().filter(|mutant| mutant.world != Stage::Test).count();
-        if hunted > 0 {
+        if mutants.iter().any(|mutant| mutant.world.is_hunted()) {
             let mut cargo = self.cargo("build");
-            cargo.args(["--workspace", "--bin", "rivven-sim"]).args(self.is_release.then_some("--release"));
-            let runs = to_u64(hunted).saturating_mul(self.runs);
-            if !self.is_release && runs <= UNOPTIMIZED_RUNS {
-                cargo.args(UNOPTIMIZED);
-            }
-            succeed(&mut cargo)?;
+            succeed(cargo.args(["--workspace", "--bin", "rivven-sim", "--profile", self.profile.name()]))?;
+        }
+        if mutants.iter().any(|mutant| mutant.regression.is_some()) {
+            succeed(self.simulator_tests().arg("--no-run"))?;
         }
         Ok(())
+    }
+
+    /// Returns the command that builds and runs the program with the regression tests.
+    fn simulator_tests(&self) -> Command {
+        let mut cargo = self.cargo("test");
+        cargo.args(["--workspace", "--test", "simulator", "--profile", self.profile.name()]);
+        cargo
     }
 
     fn hunt_all(&self, mutant: &Mutant, arguments: &Arguments) -> Result<Verdict, String> {
@@ -303,7 +354,12 @@ impl SourceCopy {
                 ablated.insert(kind, without.seed.is_some());
             }
         }
-        Ok(Verdict { catch, ablated })
+        let passes_its_regression_test = match &mutant.regression {
+            Some(_) if mutant.world == Stage::Regression => catch.seed.is_none(),
+            Some(test) => self.replay(mutant, test)?.seed.is_none(),
+            None => false,
+        };
+        Ok(Verdict { catch, ablated, passes_its_regression_test })
     }
 
     /// Runs the program with the mutant, until it finds a failing seed.
@@ -317,8 +373,10 @@ impl SourceCopy {
         if mutant.world == Stage::Test {
             return self.test(mutant);
         }
-        let profile = if self.is_release { "release" } else { "debug" };
-        let mut hunt = Command::new(self.target.join(profile).join("rivven-sim"));
+        if let Some(test) = mutant.regression.as_ref().filter(|_| mutant.world == Stage::Regression) {
+            return self.replay(mutant, test);
+        }
+        let mut hunt = Command::new(self.target.join(self.profile.directory()).join("rivven-sim"));
         select(&mut hunt, mutant);
         let seeds = seeds * mutant.world.seeds_in_one();
         let seeds = seeds.to_string();
@@ -333,7 +391,7 @@ impl SourceCopy {
             Stage::Store => hunt.args(["stores", "--hunt", "--seeds", &seeds]),
             Stage::SmallMembers => hunt.args(["explore", "--hunt", "--world", "members"]),
             Stage::SmallReplicas => hunt.args(["explore", "--hunt", "--world", "replicas"]),
-            Stage::Test => unreachable!("a test is not hunted"),
+            Stage::Test | Stage::Regression => unreachable!("a test is not hunted"),
         };
         for rule in &mutant.ignore {
             hunt.args(["--ignore", rule]);
@@ -358,34 +416,43 @@ impl SourceCopy {
         })
     }
 
-    /// Runs the test that must fail.
+    /// Runs the test of the library that must fail.
     fn test(&self, mutant: &Mutant) -> Result<HuntResult, String> {
-        let began = Instant::now();
         let (program, test) = (mutant.program(), mutant.test.rsplit('/').next().unwrap_or_default());
         let mut cargo = self.cargo("test");
-        cargo.args(UNOPTIMIZED).args(["-p", "rivven-cluster"]);
-        select(&mut cargo, mutant);
+        cargo.args(["-p", "rivven-cluster"]);
         if program.is_empty() {
             cargo.arg("--lib")
         } else {
             cargo.args(["--test", program])
         };
-        cargo.args(["--", "--exact", test]);
-        let output =
-            run_within(&mut cargo, HUNT_MAX).map_err(|error| format!("mutant {}: {error}", mutant.id))?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        if !text.contains("running 1 test") {
-            return Err(format!("mutant {}: there is no test {:?}", mutant.id, mutant.test));
-        }
-        let is_caught = !output.status.success();
-        Ok(HuntResult {
-            seeds: 1,
-            seed: is_caught.then_some(1),
-            rule: is_caught.then(|| "its test".to_owned()),
-            seconds: began.elapsed().as_secs_f64(),
-            ..HuntResult::default()
-        })
+        run_test(cargo, mutant, test)
     }
+
+    /// Runs a regression test of the simulator with the mutant.
+    fn replay(&self, mutant: &Mutant, test: &str) -> Result<HuntResult, String> {
+        run_test(self.simulator_tests(), mutant, &format!("seeds::{test}"))
+    }
+}
+
+/// Runs one test with the mutant. `cargo` selects its program.
+fn run_test(mut cargo: Command, mutant: &Mutant, test: &str) -> Result<HuntResult, String> {
+    let began = Instant::now();
+    select(&mut cargo, mutant);
+    cargo.args(["--", "--exact", test]);
+    let output =
+        run_within(&mut cargo, HUNT_MAX).map_err(|error| format!("mutant {}: {error}", mutant.id))?;
+    if !String::from_utf8_lossy(&output.stdout).contains("running 1 test") {
+        return Err(format!("mutant {}: there is no test {test:?}", mutant.id));
+    }
+    let is_caught = !output.status.success();
+    Ok(HuntResult {
+        seeds: 1,
+        seed: is_caught.then_some(1),
+        rule: is_caught.then(|| "its test".to_owned()),
+        seconds: began.elapsed().as_secs_f64(),
+        ..HuntResult::default()
+    })
 }
 
 /// Selects the mutant in a program that has several.
