@@ -6,6 +6,8 @@
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * Each file begins with a description of its purpose.
+//! * Each mutant still applies, and each regression seed has one.
+//! * `.ci/run` runs every test target, and the hosted workflows run each of its stages.
 #![expect(clippy::disallowed_methods, reason = "it reads the sources")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -344,4 +346,128 @@ fn each_checker_names_its_source_on_its_first_line() {
             path.display()
         );
     }
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// Returns the entries of an array of tables in a TOML file.
+fn tables(path: &str, name: &str) -> Vec<toml::Value> {
+    let file: toml::Table = toml::from_str(&read(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+    file[name].as_array().expect("an array of tables").clone()
+}
+
+/// Returns the path by which a mutant names the tests of a file: `raft::log` for a module of the library, and
+/// `library/storage` for a module of the test program `library`.
+fn test_path(file: &Path) -> Option<String> {
+    let place = file.strip_prefix(root()).ok()?.with_extension("");
+    let names: Vec<&str> = place.iter().filter_map(|name| name.to_str()).collect();
+    let (program, modules) = match &names[..] {
+        ["tests", program, modules @ ..] => (format!("{program}/"), modules),
+        ["src", modules @ ..] => (String::new(), modules),
+        _ => return None,
+    };
+    let modules = modules.iter().copied().filter(|name| !["lib", "main", "mod"].contains(name));
+    Some(program + &modules.collect::<Vec<_>>().join("::"))
+}
+
+#[test]
+fn every_mutant_of_the_list_still_applies() {
+    let mutants = tables("sim/mutants.toml", "mutant");
+    assert!(mutants.len() > 100);
+    let sources = all_sources();
+    let mut complaints = Vec::new();
+    for mutant in &mutants {
+        let text = |key: &str| mutant.get(key).and_then(toml::Value::as_str);
+        let [id, file, find, ..] = ["id", "file", "find", "rule", "replace", "world"]
+            .map(|key| text(key).unwrap_or_else(|| panic!("mutant {mutant:?} has no `{key}`")));
+        let times = read(file).matches(find).count();
+        if times != 1 {
+            complaints.push(format!(
+                "mutant {id}: its `find` text occurs {times} times in {file}, but must occur once"
+            ));
+        }
+        let Some(test) = text("test") else { continue };
+        let name = test.rsplit(['/', ':']).next().expect("a name");
+        let has_it = |(file, code): &(PathBuf, String)| {
+            test_path(file).is_some_and(|path| test.starts_with(&path))
+                && code.contains(&format!("fn {name}("))
+        };
+        if !sources.iter().any(has_it) {
+            complaints.push(format!("mutant {id}: there is no test {test}"));
+        }
+    }
+    complain(&complaints);
+}
+
+#[test]
+fn each_regression_seed_has_a_mutant_that_puts_its_bug_back() {
+    let (seeds, mutants) = (read("sim/tests/simulator/seeds.rs"), tables("sim/mutants.toml", "mutant"));
+    let names = seeds.split("\n#[test]\nfn ").skip(1).filter_map(|test| test.split('(').next());
+    let tests: BTreeSet<&str> = names.filter(|name| !name.starts_with("guide_")).collect();
+    let named: BTreeSet<&str> =
+        mutants.iter().filter_map(|mutant| mutant.get("regression")?.as_str()).collect();
+    assert!(tests.len() >= 20, "the tests were not found");
+    let unproven =
+        tests.difference(&named).map(|test| format!("{test}: add a mutant with `regression = {test:?}`"));
+    let unknown =
+        named.difference(&tests).map(|test| format!("sim/mutants.toml: seeds.rs has no test {test}"));
+    complain(&unproven.chain(unknown).collect::<Vec<_>>());
+}
+
+/// `cargo test` builds neither a target with `test = false` nor the tests of an example, unless they are named.
+#[test]
+fn ci_runs_every_target_of_the_full_tier() {
+    let mut targets = Vec::new();
+    for target in ["Cargo.toml", "sim/Cargo.toml"].iter().flat_map(|manifest| tables(manifest, "test")) {
+        if target.get("test").and_then(toml::Value::as_bool) == Some(false) {
+            targets.push(format!("--test {}", target["name"].as_str().expect("a name")));
+        }
+    }
+    let mut examples = Vec::new();
+    for directory in ["examples", "sim/examples"] {
+        sources(&root().join(directory), &mut examples);
+    }
+    for example in
+        examples.iter().filter(|path| fs::read_to_string(path).expect("readable").contains("#[test]"))
+    {
+        targets.push(format!("--example {}", example.file_stem().expect("a name").display()));
+    }
+    let script = read(".ci/run");
+    let listed: String = script.lines().filter(|line| line.contains("_TESTS=(")).collect();
+    targets.retain(|target| !listed.replace(')', " ").contains(&format!("{target} ")));
+    complain(
+        &targets
+            .iter()
+            .map(|target| format!(".ci/run: add `{target}` to PROCESS_TESTS or SIMULATION_TESTS"))
+            .collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn hosted_workflows_have_a_job_for_each_stage() {
+    let script = read(".ci/run");
+    let list = |name: &str| -> Vec<&str> {
+        let stages =
+            script.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=(")?.strip_suffix(')'));
+        stages.expect("a list of stages").split(' ').collect()
+    };
+    let mut listed = BTreeSet::new();
+    for (workflow, stages) in
+        [("ci.yml", [list("DEFAULT"), list("HOSTED")].concat()), ("scheduled.yml", list("SCHEDULED"))]
+    {
+        let matrix = format!("stage: [{}]", stages.join(", "));
+        assert!(
+            read(&format!(".github/workflows/{workflow}")).contains(&matrix),
+            "{workflow} must have `{matrix}`"
+        );
+        listed.extend(stages);
+    }
+    let defined = script.lines().filter_map(|line| line.strip_prefix("stage_")?.strip_suffix("() {"));
+    assert_eq!(
+        defined.collect::<BTreeSet<_>>(),
+        listed,
+        "list each stage of .ci/run in DEFAULT, HOSTED or SCHEDULED"
+    );
 }

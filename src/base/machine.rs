@@ -13,7 +13,7 @@
 //!
 //! # The laws
 //!
-//! `tests/library/machine_laws/mod.rs` checks the protocols of this crate against these laws, with random inputs:
+//! `sim/tests/long/machine_laws/mod.rs` checks the protocols of this crate against these laws, with random inputs:
 //!
 //! 1. A protocol is deterministic: the same seed and inputs produce the same outputs, in any process and on any
 //!    platform.

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use pulldown_cmark::{CodeBlockKind, Event, HeadingLevel, LinkType, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{HeadingLevel, LinkType, Parser};
+
+use crate::pages::{Link, Page, assert_none, files, has_extension, pages, read, root, words};
 
 /// The directories whose pages rustdoc includes.
 const GUIDES: [&str; 2] = ["src/guide", "sim/src/guide"];
@@ -87,19 +89,22 @@ fn links_of_the_guides_have_a_rustdoc_target() {
 #[test]
 fn readme_and_rustdoc_list_every_chapter_and_example() {
     let (readme, index) = (read(&root().join("README.md")), read(&root().join("src/guide/mod.rs")));
+    let (_, contents) = readme.split_once("## Documentation").expect("the README has this section");
     let mut complaints = Vec::new();
-    // A chapter is both included and listed in the table of contents.
-    for (directory, extension, mentions) in [("src/guide", "md", 2), ("examples", "rs", 1)] {
+    for (directory, extension) in [("src/guide", "md"), ("examples", "rs")] {
         let directory_path = root().join(directory);
         for path in files(&directory_path, extension)
             .into_iter()
             .filter(|path| path.parent() == Some(&directory_path))
         {
             let name = path.file_stem().and_then(|name| name.to_str()).expect("a file name");
-            if !readme.contains(&format!("({directory}/{name}.{extension}"))
-                || words(&index).filter(|word| *word == name).count() < mentions
+            if !contents.contains(&format!("({directory}/{name}.{extension}"))
+                || words(&index).all(|word| word != name)
             {
-                complaints.push(format!("{}: list it in README.md and src/guide/mod.rs", path.display()));
+                complaints.push(format!(
+                    "{}: list it in the tables of README.md and in src/guide/mod.rs",
+                    path.display()
+                ));
             }
         }
     }
@@ -135,63 +140,6 @@ fn guide_names_functions_that_exist() {
     assert_none(&complaints);
 }
 
-/// A Markdown file, parsed as a git host parses it.
-#[derive(Default)]
-struct Page {
-    path: PathBuf,
-    text: String,
-    headings: Vec<(HeadingLevel, String)>,
-    /// The language and text of each code block.
-    blocks: Vec<(String, String)>,
-    links: Vec<Link>,
-}
-
-struct Link {
-    /// Empty for an inline link.
-    label: String,
-    target: String,
-    kind: LinkType,
-}
-
-impl Page {
-    fn parse(path: &Path) -> Page {
-        let text = read(path);
-        let mut page = Page { path: path.to_owned(), text: text.clone(), ..Page::default() };
-        let keep_broken = |_| Some(("".into(), "".into()));
-        let mut content = String::new();
-        for event in Parser::new_with_broken_link_callback(&text, Options::ENABLE_TABLES, Some(keep_broken)) {
-            if let Event::Start(
-                Tag::Link { link_type, dest_url, id, .. } | Tag::Image { link_type, dest_url, id, .. },
-            ) = event
-            {
-                page.links.push(Link {
-                    label: id.to_string(),
-                    target: dest_url.to_string(),
-                    kind: link_type,
-                });
-            } else if let Event::Start(Tag::Heading { .. }) = event {
-                content.clear();
-            } else if let Event::Start(Tag::CodeBlock(kind)) = event {
-                let language = if let CodeBlockKind::Fenced(language) = kind { language } else { "".into() };
-                content = format!("{language}\n");
-            } else if let Event::Text(text) | Event::Code(text) = event {
-                content.push_str(&text);
-            } else if let Event::End(TagEnd::Heading(level)) = event {
-                page.headings.push((level, content.clone()));
-            } else if let (Event::End(TagEnd::CodeBlock), Some((language, code))) =
-                (event, content.split_once('\n'))
-            {
-                page.blocks.push((language.to_owned(), code.to_owned()));
-            }
-        }
-        page
-    }
-
-    fn complaint(&self, problem: &str) -> String {
-        format!("{}: {problem}", self.path.display())
-    }
-}
-
 /// Checks that a relative path and a Rust path name the same section of a page, or an item and a file that has it.
 fn agree(guide: &Path, relative: &str, rustdoc: &str) -> bool {
     let (file, anchor) = relative.split_once('#').unwrap_or((relative, ""));
@@ -201,6 +149,7 @@ fn agree(guide: &Path, relative: &str, rustdoc: &str) -> bool {
         Some(page) => anchor == section && name == if page == "README" { "guide" } else { page },
         None => {
             rustdoc == "crate::guide#files-in-the-repository"
+                || (item == "crate" && file.ends_with("lib.rs"))
                 || words(file).any(|word| word == name)
                 || declares(&read(&guide.join(file)), name)
         }
@@ -209,7 +158,10 @@ fn agree(guide: &Path, relative: &str, rustdoc: &str) -> bool {
 
 fn has_anchor(path: &Path, anchor: &str) -> bool {
     let slug = |title: &str| {
-        title.to_lowercase().replace(' ', "-").replace(|letter: char| !is_word(letter) && letter != '-', "")
+        title
+            .to_lowercase()
+            .replace(' ', "-")
+            .replace(|letter: char| !letter.is_alphanumeric() && !"_-".contains(letter), "")
     };
     anchor.is_empty() || Page::parse(path).headings.iter().any(|(_, title)| slug(title) == anchor)
 }
@@ -223,43 +175,6 @@ fn declares(source: &str, name: &str) -> bool {
     code.map(|line| words(line).find(|word| !is_keyword(word))).any(|declared| declared == Some(name))
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter| !is_word(letter)).filter(|word| !word.is_empty())
-}
-
-fn is_word(letter: char) -> bool {
-    letter.is_alphanumeric() || letter == '_'
-}
-
 fn is_external(target: &str) -> bool {
     target.starts_with("https://")
-}
-
-fn pages() -> Vec<Page> {
-    let top = ["README.md", "CHANGELOG.md"].map(|name| root().join(name));
-    let nested =
-        ["src", "sim/src", "examples"].into_iter().flat_map(|directory| files(&root().join(directory), "md"));
-    top.into_iter().chain(nested).map(|path| Page::parse(&path)).collect()
-}
-
-fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
-    let found = paths.flat_map(|path| if path.is_dir() { files(&path, extension) } else { vec![path] });
-    found.filter(|path| has_extension(path, extension)).collect()
-}
-
-fn has_extension(path: &Path, wanted: &str) -> bool {
-    path.extension().is_some_and(|extension| extension == wanted)
-}
-
-fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-}
-
-fn assert_none(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

@@ -11,11 +11,9 @@
     reason = "a test fails on anything unexpected"
 )]
 
-mod bounded;
 mod driver;
-mod fuzz;
 mod guide;
-mod machine_laws;
+mod manual;
 mod placement;
 mod quic;
 mod raft;
@@ -27,6 +25,10 @@ mod wire;
 
 #[path = "../support/cluster.rs"]
 mod cluster;
+#[path = "../support/help.rs"]
+mod help;
+#[path = "../support/pages.rs"]
+mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
 #[path = "../support/mod.rs"]

@@ -1,5 +1,8 @@
 //! Frames: an encoded frame decodes to the same value, and all other bytes are a typed error.
 
+#[path = "../../fuzz/src/wire.rs"]
+mod target;
+
 use crate::support::{at, entry, node};
 use bytes::{Bytes, BytesMut};
 use rivven_cluster::formation;
@@ -159,7 +162,7 @@ fn fuzz_corpus_passes() {
     let (mut files, mut frames) = (0, 0);
     for file in std::fs::read_dir(folder).expect("the corpus lies in git") {
         let bytes = std::fs::read(file.expect("a file").path()).expect("a readable file");
-        frames += rivven_fuzz::wire(&bytes);
+        frames += target::wire(&bytes);
         files += 1;
     }
     assert!(files >= 8 && frames >= 6, "{files} files with {frames} frames");
@@ -174,11 +177,11 @@ fn mutated_frames_never_panic() {
             for change in [0x00, 0x01, 0x7f, 0x80, 0xff] {
                 let mut bytes = whole.clone();
                 bytes[place] = change;
-                rivven_fuzz::wire(&bytes);
+                target::wire(&bytes);
                 // The same with a matching checksum, so that the body is decoded.
                 let checksum = xxhash(&bytes[HEADER_BYTES..]);
                 bytes[8..12].copy_from_slice(&checksum);
-                rivven_fuzz::wire(&bytes);
+                target::wire(&bytes);
             }
         }
     }

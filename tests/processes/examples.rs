@@ -1,6 +1,6 @@
 //! The examples that use sockets, run as real processes on the loopback interface.
 //!
-//! `cargo test` builds the examples. To run only these tests, first run `cargo build --examples`.
+//! Cargo does not build the examples for a single test target, so first run `cargo build --examples`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};

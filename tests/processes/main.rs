@@ -1,12 +1,12 @@
-//! Tests that run the binary and the examples as real processes.
+//! Tests of the full tier that run the binary and the examples as real processes.
 //!
 //! They are not part of `library`, because a new child process briefly holds the file locks and sockets of its parent.
 #![cfg(all(feature = "cli", unix))]
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the tests use real files and time")]
 #![expect(clippy::unwrap_used, reason = "a test fails on anything unexpected")]
 
+mod command_line;
 mod commands;
-mod demo;
 mod examples;
 mod failed_restore;
 mod founding;

@@ -2,7 +2,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "it reads what the program writes")]
 
-use std::path::Path;
 use std::process::Command;
 
 use rivven_sim::scenario::Scenario;
@@ -107,7 +106,7 @@ fn a_run_writes_its_plan_its_trace_and_its_history_and_replays_from_the_plan() {
 #[test]
 fn shards_partition_a_sweep() {
     let seeds = |shard: &str| {
-        let (code, text, _) = sim(&["sweep", "--seeds", "9", "--shard", shard, "--hashes"]);
+        let (code, text, _) = sim(&["sweep", "--from", "4", "--seeds", "9", "--shard", shard, "--hashes"]);
         assert_eq!(code, Some(0), "{text}");
         let lines = text.lines().filter(|line| line.contains("trace-hash")).map(str::to_owned);
         lines.collect::<Vec<String>>()
@@ -124,7 +123,8 @@ fn shards_that_were_saved_are_merged_and_a_missing_one_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
     let files = ["1/2", "2/2"].map(|shard| {
         let file = folder.path().join(shard.replace('/', "-of-")).display().to_string();
-        let (code, text, _) = sim(&["sweep", "--seeds", "6", "--shard", shard, "--save", &file]);
+        let (code, text, _) =
+            sim(&["sweep", "--from", "4", "--seeds", "6", "--shard", shard, "--save", &file]);
         assert_eq!(code, Some(0), "{text}");
         file
     });
@@ -193,63 +193,10 @@ fn inevitable_reports_nothing_without_a_violation() {
 
 #[test]
 fn hunt_without_findings_reports_json() {
-    let (code, text, _) = sim(&["hunt", "--seeds", "3"]);
+    let (code, text, _) = sim(&["hunt", "--from", "4", "--seeds", "3"]);
     assert_eq!(code, Some(0), "{text}");
     let found: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!((&found["seeds"], &found["seed"]), (&3.into(), &serde_json::Value::Null));
-}
-
-/// The code of each module, after the path that its tests have in the list of mutants: `raft::log` for a module of the
-/// library, and `storage/redb` for one of the program `storage`.
-fn modules(root: &Path) -> Vec<(String, String)> {
-    let mut modules = Vec::new();
-    let mut folders = vec![root.join("src"), root.join("tests")];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("a folder") {
-            let path = entry.expect("an entry").path();
-            if path.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let place = path.strip_prefix(root).expect("it is in there").with_extension("");
-                let names: Vec<&str> = place.iter().filter_map(|name| name.to_str()).collect();
-                let (program, names) = if names[0] == "tests" {
-                    (format!("{}/", names[1]), &names[2..])
-                } else {
-                    (String::new(), &names[1..])
-                };
-                let named = names.iter().copied().filter(|name| !["lib", "main", "mod"].contains(name));
-                let module = program + &named.collect::<Vec<_>>().join("::");
-                modules.push((module, std::fs::read_to_string(&path).expect("a file of the project")));
-            }
-        }
-    }
-    modules
-}
-
-/// The code moves on, and the list of mutants has to move with it.
-#[test]
-fn every_mutant_of_the_list_still_applies() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-    let read = |path: &Path| std::fs::read_to_string(path).expect("a file of the project");
-    let list: toml::Table = toml::from_str(&read(&root.join("sim/mutants.toml"))).expect("TOML");
-    let mutants = list["mutant"].as_array().expect("a list");
-    assert!(mutants.len() > 100);
-    let sources = modules(root);
-    for mutant in mutants {
-        let text = |key: &str| mutant[key].as_str().expect("a text");
-        let times = read(&root.join(text("file"))).matches(text("find")).count();
-        assert_eq!(times, 1, "mutant {} is to be found once in {}", text("id"), text("file"));
-        for key in ["rule", "replace", "world"] {
-            assert!(mutant.get(key).is_some(), "mutant {} has no {key}", text("id"));
-        }
-        if let Some(test) = mutant.get("test").and_then(toml::Value::as_str) {
-            let name = test.rsplit(['/', ':']).next().expect("a name");
-            let has_it = |(module, code): &(String, String)| {
-                test.starts_with(module.as_str()) && code.contains(&format!("fn {name}("))
-            };
-            assert!(sources.iter().any(has_it), "mutant {}: there is no test {test}", text("id"));
-        }
-    }
 }
 
 #[test]

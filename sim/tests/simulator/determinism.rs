@@ -19,12 +19,12 @@ use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::pure::World;
 use rivven_sim::world::{Options, run};
 
-/// So many runs have their nodes written down again and again,
+/// Number of runs in which the nodes are repeatedly serialized and restored.
 const IMAGES_OF_SEEDS: usize = 8;
-/// after at most so many events each time.
+/// Maximum number of events between two images or flight recordings.
 const EVENTS_APART: u64 = 2000;
 
-/// So many runs have their nodes recorded, in rings of so many bytes.
+/// Number of runs whose nodes are recorded, and the size of each ring buffer.
 const FLIGHTS_OF_SEEDS: usize = 8;
 const RING_BYTES: usize = 16 * 1024;
 /// What the clients of the worlds write: keys, and what values are filled up with.

@@ -1,6 +1,6 @@
 //! Small worlds of production machines, in which every order of events is tried.
 //!
-//! What it prints, `cargo test --test simulator exhaustive -- --nocapture` shows.
+//! `cargo test --profile full --test simulator exhaustive -- --nocapture` shows the number of states.
 
 use core::fmt::Debug;
 

@@ -1,9 +1,12 @@
-//! What the simulator finds, and what it promises about itself. `flight` is a separate program, because real time passes in it.
+//! The simulator's full tier: what it finds, and what it promises about itself.
+//!
+//! `flight` is a separate program, because real time passes in it.
 
 mod cli;
 mod conformance;
 mod determinism;
 mod exhaustive;
+mod fuzz;
 mod gate;
 mod protocol;
 mod quic;
@@ -15,6 +18,11 @@ mod storage;
 mod swim;
 mod upgrades;
 mod worlds;
+
+#[path = "../../../tests/support/help.rs"]
+mod help;
+#[path = "../../../tests/support/pages.rs"]
+mod pages;
 
 /// As in the program.
 #[global_allocator]

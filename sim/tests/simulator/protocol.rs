@@ -90,6 +90,12 @@ fn be_an_example(arguments: &str) -> u8 {
     }
 }
 
+#[test]
+fn manual_names_only_commands_and_flags_that_exist() {
+    let run = |arguments: &[&str]| start("register", arguments).1;
+    crate::help::Program::read(crate::help::KIT, &run).assert_manual_is_true(8);
+}
+
 /// The goal: that the commands work as the guide says, and that another process computes the same trace. The method:
 /// this test starts itself again in another process, which then acts as the program of the example.
 #[test]

@@ -7,10 +7,17 @@ use rivven_cluster::session::LEASES;
 use rivven_sim::releases::{Release, upgrade};
 use rivven_sim::world::{Options, run};
 
-/// Cargo builds the examples with the tests, in the folder beside them.
+/// Returns the path of the example, which `cargo build --example released_node` must have built with the profile of this test.
 fn program() -> PathBuf {
     let tests = std::env::current_exe().expect("the path of this program");
-    tests.parent().and_then(|folder| folder.parent()).expect("a folder").join("examples/released_node")
+    let built = tests.parent().and_then(|folder| folder.parent()).expect("a folder");
+    let program = built.join("examples/released_node");
+    assert!(
+        program.exists(),
+        "{} is missing; run `cargo build --profile full --example released_node`",
+        program.display()
+    );
+    program
 }
 
 #[test]

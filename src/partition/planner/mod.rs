@@ -50,6 +50,8 @@ mod leaders;
 mod quota;
 pub mod steps;
 
+use core::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{Certificate, Proof, Unsatisfied};
@@ -175,6 +177,16 @@ pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanEr
     leaders::balance(&mut board);
     let certificate = Certificate::of(&board, &levels, &before, bound, is_minimal);
     Ok(Plan { changes: board.changes(), certificate })
+}
+
+/// Returns each node's share of the replicas, rounded down and up. The test that tries all plans measures balance by it.
+#[doc(hidden)]
+pub fn replica_shares(
+    nodes: &[PlanNode],
+    placements: &[Placement],
+) -> Result<Vec<RangeInclusive<u64>>, PlanError> {
+    let levels = quota::replicas(&board::Board::new(nodes, placements)?);
+    Ok(levels.floor.iter().zip(&levels.ceil).map(|(floor, ceil)| *floor..=*ceil).collect())
 }
 
 #[cfg(test)]

@@ -1,12 +1,10 @@
-//! The planner against a reference that tries all plans, and what users expect of a plan.
+//! What users expect of a plan. `sim/tests/long/planner.rs` compares the planner with a reference that tries all plans.
 
-use super::board::Board;
 use super::*;
 use crate::base::id::TopicId;
 use crate::base::primitives::to_usize;
 use crate::partition::hash;
 
-mod reference;
 mod unfulfilled;
 
 fn id(number: u64) -> NodeId {

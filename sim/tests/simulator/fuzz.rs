@@ -1,4 +1,5 @@
 //! Runs the fuzz targets on stable Rust, with the corpora in git and with random bytes.
+#![expect(clippy::disallowed_methods, reason = "it reads the corpora")]
 
 use rivven_cluster::rng::Seed;
 use rivven_fuzz::{TARGETS, Target};
@@ -11,10 +12,10 @@ fn target(name: &str) -> Target {
 #[test]
 fn committed_fuzz_corpora_pass() {
     for (name, body) in TARGETS {
-        let folder = format!("{}/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR"));
+        let folder = format!("{}/../fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR"));
         let mut got_far = 0;
         for file in std::fs::read_dir(&folder).expect("each target has a corpus in git") {
-            got_far += body(&std::fs::read(file.unwrap().path()).unwrap());
+            got_far += body(&std::fs::read(file.expect("an entry").path()).expect("a file"));
         }
         assert!(got_far > 0, "nothing in {folder} gets anywhere");
     }
@@ -25,7 +26,7 @@ fn noise(name: &str, tapes: u64, longest: u64) -> usize {
     let (name, body) = target(name);
     let play = |number| {
         let mut draws = Seed::new(number).stream(name, 0);
-        let mut tape = vec![0; usize::try_from(draws.below(longest)).unwrap()];
+        let mut tape = vec![0; usize::try_from(draws.below(longest)).expect("a short tape")];
         draws.fill(&mut tape);
         body(&tape)
     };

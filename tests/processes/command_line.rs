@@ -7,16 +7,6 @@ use crate::commands::succeeds;
 use crate::support::{rivven, text};
 
 #[test]
-fn the_demo_kills_leaders_and_loses_nothing() {
-    let output = rivven(&["demo", "--commands", "2000", "--rounds", "3"]);
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{out}\n{err}");
-    let end = "demo: ok, no acknowledged write lost, and no record lost or written twice";
-    assert_eq!(out.lines().last(), Some(end), "{out}");
-    assert_eq!(out.matches("with SIGKILL").count(), 3 + 1, "three rounds of commands, one of records: {out}");
-}
-
-#[test]
 fn usage_error_exits_with_2_and_failure_with_1() {
     assert_eq!(rivven(&["no-such-command"]).status.code(), Some(2));
     assert_eq!(rivven(&["run", "--config"]).status.code(), Some(2));

@@ -5,9 +5,12 @@
 //! moves that lead there; the multisets are walked depth first, so that this is shared between those that begin alike.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
-use super::*;
-use crate::base::primitives::{to_u64, to_usize};
+use rivven_cluster::id::{NodeId, PartitionId, TopicId};
+use rivven_cluster::partition::hash;
+use rivven_cluster::partition::planner::{Placement, PlanNode, PlanNodeState, Proof, plan, replica_shares};
+use rivven_cluster::primitives::{to_u64, to_usize};
 
 /// How bad a plan is: replicas that break the rule of racks, replicas away from the shares, moves.
 type Cost = (u32, u64, u64);
@@ -40,9 +43,13 @@ impl Reference<'_> {
     fn walk(&mut self, placements: &mut Vec<Placement>, loads: &Loads, from: usize, left: u32) {
         for number in from..self.current.len() {
             let current = self.current[number].clone();
-            let mut next = fresh(1, u32::try_from(placements.len()).unwrap() + 1, self.factor).pop().unwrap();
-            next.replicas = current.iter().map(|node| self.nodes[*node].id).collect();
-            placements.push(next);
+            let partition = u32::try_from(placements.len()).unwrap();
+            placements.push(Placement {
+                partition: PartitionId { topic: TopicId::new(1), number: partition },
+                key: hash::key("topic1", partition),
+                factor: self.factor,
+                replicas: current.iter().map(|node| self.nodes[*node].id).collect(),
+            });
             self.compare(placements, loads, &current);
             if left > 1 {
                 let mut further = Loads::new();
@@ -85,20 +92,24 @@ impl Reference<'_> {
 
     /// Compares the plan for some placements with all plans. The last one is at `current`, and the loads are without it.
     fn compare(&mut self, placements: &[Placement], loads: &Loads, current: &[usize]) {
-        let board = Board::new(self.nodes, placements).unwrap();
-        let levels = quota::replicas(&board);
+        let shares = replica_shares(self.nodes, placements).unwrap();
         let away = |load: u32| -> u64 {
-            let node = |(node, (floor, ceil)): (usize, (&u64, &u64))| {
+            let node = |(node, share): (usize, &RangeInclusive<u64>)| {
                 let load = u64::from(load >> (3 * node) & 7);
-                floor.saturating_sub(load) + load.saturating_sub(*ceil)
+                share.start().saturating_sub(load) + load.saturating_sub(*share.end())
             };
-            levels.floor.iter().zip(&levels.ceil).enumerate().map(node).sum()
+            shares.iter().enumerate().map(node).sum()
         };
         let all = self.further(loads, current);
         let best: Cost = all.map(|(load, (broken, moves))| (broken, away(load), moves)).min().unwrap();
         let planned = plan(self.nodes, placements).unwrap();
         let mut after = placements.to_vec();
-        apply(&mut after, &planned);
+        for change in &planned.changes {
+            let placement =
+                after.iter_mut().find(|placement| placement.partition == change.partition).unwrap();
+            assert_eq!(placement.replicas, change.from);
+            placement.replicas.clone_from(&change.to);
+        }
         let places = |placement: &Placement| {
             let place = |node: &NodeId| self.nodes.iter().position(|other| other.id == *node).unwrap();
             placement.replicas.iter().map(place).collect::<Vec<usize>>()
@@ -130,12 +141,15 @@ fn compare_all(nodes: &[PlanNode], partitions: u32, factor: u16) -> u64 {
 
 /// Each of `count` nodes in the rack that `racks` says, with 0 for none; of the weights given, over and over.
 fn described(count: u64, racks: &[u64], weights: &[u32]) -> Vec<PlanNode> {
-    nodes(count, |number, node| {
+    let node = |number: u64| {
         let place = to_usize(number - 1);
         let rack = racks[place % racks.len()];
+        let mut node = PlanNode::new(NodeId::new(number).unwrap());
         node.rack = (rack > 0).then(|| format!("rack{rack}"));
         node.weight = weights[place % weights.len()];
-    })
+        node
+    };
+    (1..=count).map(node).collect()
 }
 
 #[test]

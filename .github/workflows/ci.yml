@@ -1,0 +1,32 @@
+# One job for each default and hosted stage of `.ci/run`. This workflow has not run on a host yet.
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  stage:
+    name: ${{ matrix.stage }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [format, quick, processes, simulations, lint, sweeps, canaries, package]
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - if: matrix.stage != 'processes'
+        run: bash .ci/run ${{ matrix.stage }}
+      # The tests with separate hosts create network namespaces.
+      - if: matrix.stage == 'processes'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run processes

@@ -1,0 +1,35 @@
+# One job for each slow stage of `.ci/run`. This workflow has not run on a host yet.
+name: scheduled
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  stage:
+    name: ${{ matrix.stage }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [api, browser, deny, fuzz, mutants, regressions, releases, soak]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # `releases` builds earlier commits.
+          fetch-depth: 0
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: bash .ci/run ${{ matrix.stage }}
+      - if: failure() && matrix.stage == 'fuzz'
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-crashes
+          path: fuzz/artifacts

@@ -1,0 +1,26 @@
+//! A few seeds of each world. `.ci/run sweeps` runs thousands.
+
+use crate::sim;
+
+fn assert_passes(command: &[&str], seeds: &str) {
+    let text = sim(&[command, &["--seeds", seeds, "--jobs", "1"]].concat());
+    assert!(text.contains(&format!("{seeds} seeds in")) && text.contains("no violation"), "{text}");
+}
+
+#[test]
+fn short_seeds_of_the_pure_world_pass() {
+    // The seeds before are long runs.
+    assert_passes(&["sweep", "--from", "4"], "5");
+}
+
+#[test]
+fn first_seed_of_the_turmoil_world_passes() {
+    assert_passes(&["sweep", "--world", "turmoil"], "1");
+}
+
+#[test]
+fn first_seeds_of_the_component_worlds_pass() {
+    for world in ["swim", "replicas", "stores", "groups"] {
+        assert_passes(&[world], "10");
+    }
+}
