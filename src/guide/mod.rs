@@ -1,17 +1,14 @@
 //! The guide: how to use, operate and test a cluster, and how the library works inside.
 //!
-//! | Topic | Chapters |
-//! |---|---|
-//! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [a state on disk](state_on_disk), [topics and partitions](partitions), [examples] |
-//! | Operate | [operations](operating), [access control](access), [backups], [troubleshooting], [kubernetes], [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
-//! | Test | [simulation](simulating), [fuzzing], [bugs that the simulator found](found) |
-//! | Internals | [architecture](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
+//! Begin with [setting up a cluster](joining), and continue with [keys, locks and leases](coordination),
+//! [your own state machine](state_machine) or [topics](partitions). The [architecture](idea) introduces the internals.
 //!
 //! # Files in the repository
 //!
 //! Some links in the guide lead here, because their targets are not part of this crate's documentation. Run
 //! `cargo doc --open -p rivven-sim` for the reference, tutorial and examples of the simulator. The deployment files
-//! (`examples/deploy`), the store on redb (`examples/disk_store`), fuzz targets (`fuzz`), tests and changelog are in the repository.
+//! (`examples/deploy`), the store on redb (`examples/disk_store`), fuzz targets (`fuzz`), tests, changelog and
+//! `CONTRIBUTING.md` are in the repository.
 
 /// Includes Markdown pages as modules.
 ///
@@ -26,7 +23,7 @@ macro_rules! chapters {
     )*};
 }
 
-chapters!(joining coordination state_machine state_on_disk partitions);
+chapters!(joining coordination state_machine state_machine_reference state_on_disk partitions);
 chapters!(operating access backups troubleshooting kubernetes);
 chapters!(configuration metrics upgrading damage limits performance);
 chapters!(simulating fuzzing found);

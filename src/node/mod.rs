@@ -155,15 +155,9 @@ pub type Survivor = ForcedRecovery;
 ///
 /// # Driving a node
 ///
-/// Create the node with [`Node::start`], dial the configured [`peers`](Config::peers), and repeat these steps:
-///
-/// 1. Pass each [`Input`] that has arrived to [`handle`](Machine::handle).
-/// 2. If the [`deadline`](Machine::deadline) has passed, call [`handle_timeout`](Machine::handle_timeout). Inputs come
-///    first, so that a process that was paused sees its queued heartbeats before it suspects the leader.
-/// 3. Call [`poll`](Machine::poll) until it returns `None`, and perform each [`Output`].
-/// 4. Call [`poll_job`](Node::poll_job) until it returns `None`. Run each job on another thread, and pass its result
-///    back as an input. Pass the task of [`poll_upkeep`](Node::poll_upkeep), if there is one, to the store.
-/// 5. Read the deadline again, and wait for it or for the next input.
+/// Create the node with [`Node::start`], and run it in the [event loop](crate::guide::driving#the-event-loop) that the guide
+/// describes. Besides the methods of [`Machine`], that loop calls [`poll_job`](Node::poll_job) and
+/// [`poll_upkeep`](Node::poll_upkeep).
 ///
 /// The node calls its state machine inside these methods, unless you [`offload`](Node::offload) it.
 ///

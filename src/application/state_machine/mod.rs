@@ -159,7 +159,7 @@ const SHORT_COMMAND: usize = 1024;
 /// * `apply` must be deterministic. Its effect and its result may depend only on the state, the command and the
 ///   [`Context`], never on a clock, random numbers, files or the iteration order of a `HashMap`.
 /// * `apply` must not panic. A panic halts each node that applies the command, again after every restart, until you
-///   [deploy a fix](crate::guide::state_machine#recover-from-a-poison-command). Report an invalid command in its result.
+///   [deploy a fix](crate::guide::state_machine_reference#recover-from-a-poison-command). Report an invalid command in its result.
 /// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
 ///
 /// A `RaftNode` calls the methods one at a time, on a thread of their own. They may block: a slow state machine slows
@@ -183,7 +183,7 @@ const SHORT_COMMAND: usize = 1024;
 /// | wrap a state on disk | [`stored`] |
 /// | choose which commands are rejected when the disk is full | [`grows`] |
 ///
-/// [The guide](crate::guide::state_machine#the-byte-level-trait) has an example with sessions and watches.
+/// [The guide](crate::guide::state_machine_reference#the-byte-level-trait) has an example with sessions and watches.
 ///
 /// [`apply_in`]: StateMachine::apply_in
 /// [`query_in`]: StateMachine::query_in

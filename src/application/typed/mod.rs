@@ -69,7 +69,8 @@ use crate::base::id::LogIndex;
 /// * Commands, queries and their results are encoded with bincode, which is not self-describing. Add new enum variants
 ///   at the end. [`SnapshotFormat::Bincode`] lists the serde features that bincode does not support.
 ///
-/// [The guide](crate::guide::state_machine) has the full list, a service in three processes and a rolling upgrade.
+/// [The reference](crate::guide::state_machine_reference#requirements) has the full list, and
+/// [the tutorial](crate::guide::state_machine) a service in three processes and a rolling upgrade.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// A request to change the state. Commands are stored in the log, so add new enum variants at the end.
     type Command: DeserializeOwned + Serialize;

@@ -310,7 +310,7 @@ pub enum Halt {
 /// The state machine has panicked or returned an error while it changed its state.
 ///
 /// The node's data directory is intact, and a restart makes the same call again. See
-/// [the guide](crate::guide::state_machine#recover-from-a-poison-command).
+/// [the guide](crate::guide::state_machine_reference#recover-from-a-poison-command).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the state machine failed to {} at index {index}, under version {version}: {message}; a restart repeats this, so fix the cause first",
