@@ -1,9 +1,4 @@
 //! The Markdown pages of the repository.
-#![allow(
-    dead_code,
-    clippy::disallowed_methods,
-    reason = "each test program uses a part of this, to read the pages"
-)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -89,6 +84,7 @@ pub fn has_extension(path: &Path, wanted: &str) -> bool {
     path.extension().is_some_and(|extension| extension == wanted)
 }
 
+#[expect(clippy::disallowed_methods, reason = "it reads the files of the repository")]
 pub fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -21,6 +21,7 @@ mod worlds;
 
 #[path = "../../../tests/support/help.rs"]
 mod help;
+#[expect(dead_code, reason = "the tests of the library use the rest")]
 #[path = "../../../tests/support/pages.rs"]
 mod pages;
 

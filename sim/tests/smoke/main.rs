@@ -1,10 +1,11 @@
-//! The simulator's part of the quick tier: a few seeds of each world, and the commands in the manual.
+//! The simulator's part of the quick tier: a few seeds, and the commands in the manual.
 
 mod manual;
 mod seeds;
 
 #[path = "../../../tests/support/help.rs"]
 mod help;
+#[expect(dead_code, reason = "the tests of the library use the rest")]
 #[path = "../../../tests/support/pages.rs"]
 mod pages;
 

@@ -1,4 +1,4 @@
-//! A few seeds of each world. `.ci/run sweeps` runs thousands.
+//! A few seeds of both cluster worlds and of the fastest component worlds. `.ci/run sweeps` covers all worlds.
 
 use crate::sim;
 
