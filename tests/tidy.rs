@@ -322,7 +322,7 @@ fn no_part_of_a_node_can_change_another_one() {
         .collect();
     assert!(parts.len() >= 20, "the parts were not found");
     let mut complaints = Vec::new();
-    for (path, (number, line)) in lines().filter(|(path, _)| !path.ends_with("node/state.rs")) {
+    for (path, (number, line)) in lines().filter(|(path, _)| !path.ends_with("node/parts/state.rs")) {
         for part in &parts {
             if line.contains(&format!("&mut {part}")) || line.ends_with(&format!(": {part},")) {
                 complaints

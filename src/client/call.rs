@@ -20,7 +20,7 @@ use crate::base::id::PeerName;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
-use crate::node::extension::rejection::carried;
+use crate::node::compat::rejection::carried;
 use crate::node::{Rejection, Reply, Request};
 use crate::wire::REQUEST_BYTES_MAX;
 

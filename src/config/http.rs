@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::driver::{Handle, meter};
-use crate::node::extension::NodeRequest;
+use crate::node::compat::NodeRequest;
 use crate::node::{Caller, Health};
 use crate::quic::bind_socket;
 use http_body_util::Full;

@@ -23,7 +23,7 @@ use crate::base::primitives::to_u64;
 use crate::base::rng::Stream;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
-use crate::node::extension;
+use crate::node::compat;
 use crate::partition::records;
 
 /// Maximum size in bytes of records whose content is part of a digest. Longer ones count only with their length.
@@ -91,10 +91,10 @@ impl Hashes {
 impl Disguise for Hashes {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // The replay has to answer an extension again.
-        if let Some(exchange) = extension::exchange::encode_again(bytes) {
+        if let Some(exchange) = compat::exchange::encode_again(bytes) {
             return Cover::Long(exchange);
         }
-        let (for_node, of_user) = extension::split(bytes);
+        let (for_node, of_user) = compat::split(bytes);
         Cover::Long([for_node, &self.fill(of_user)].concat().into())
     }
 
@@ -164,7 +164,7 @@ fn length(bytes: &[u8]) -> [u8; 8] {
 impl Disguise for Digests {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // A replay has these bytes as they are, and cannot hash them.
-        let is_kept = matches!(self, Digests::Hashed(_)) && extension::is_extension(bytes);
+        let is_kept = matches!(self, Digests::Hashed(_)) && compat::is_extension(bytes);
         if is_kept { Digests::Disguised.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
     }
 

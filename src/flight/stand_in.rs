@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Step;
 use crate::application::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
 use crate::base::id::LogIndex;
-use crate::node::{Said, extension};
+use crate::node::{Said, compat};
 
 /// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ impl StateMachine for StandIn {
     }
 
     fn next_deadline(&self) -> Option<core::time::Duration> {
-        extension::decode(&self.answer()).unwrap_or_default()
+        compat::decode(&self.answer()).unwrap_or_default()
     }
 
     fn recorded_change(&self) -> Option<Bytes> {
@@ -120,7 +120,7 @@ impl StateMachine for StandIn {
     }
 
     fn recorded_hashes(&self) -> Option<Hashes> {
-        Some(extension::decode(&self.answer()).unwrap_or_default())
+        Some(compat::decode(&self.answer()).unwrap_or_default())
     }
 }
 

@@ -29,7 +29,7 @@
 //! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] will not gain variants, and [`Status`],
 //! [`Config`] and [`Limits`] will not gain fields, so a driver may match and construct them exhaustively. New features
 //! are carried inside existing variants, and are exposed through their own methods and `#[non_exhaustive]` types, such
-//! as [`Node::health`]. `src/node/extension/mod.rs` describes how each type is extended.
+//! as [`Node::health`]. `src/node/compat/mod.rs` describes how each type is extended.
 //!
 //! # Source layout
 //!
@@ -62,49 +62,31 @@
 //! | `audits` | Comparing and measuring large states |
 //! | `about` | Reporting health and the status of the state machine |
 
-mod about;
 mod api;
-mod audits;
-mod background;
-mod checkpoint;
-mod cluster_time;
-mod comparison;
-mod config;
+pub(crate) mod backup;
+pub(crate) mod compat;
 mod context;
-mod diagnosis;
+mod divergence;
 mod executor;
-mod export;
-pub(crate) mod exported;
-pub(crate) mod extension;
-mod features;
-mod fetch;
 mod gate;
-mod gossip;
-mod inspect;
-mod lease_timer;
-mod leaving;
+mod health;
+mod interface;
 mod membership;
-mod observed;
-mod other_cluster;
-mod part;
 mod partitions;
-mod policy;
-mod readiness;
+mod parts;
 mod recovery;
 mod requests;
 mod route;
-mod rules;
 mod snapshots;
-mod start_error;
-mod state;
-mod stats;
+mod time;
+mod upgrades;
 
 use core::fmt;
 
 use self::context::Context;
 use self::executor::host::Host;
 use self::partitions::repair::is_repair_read;
-use self::state::State;
+use self::parts::state::State;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::BootId;
 use crate::base::machine::Machine;
@@ -113,25 +95,25 @@ use crate::base::time::Instant;
 use crate::formation::{self, Formation};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
+pub use self::api::config::{Config, Gossip, Limits, Partitioning};
+pub use self::api::job::{BackgroundJob, Job};
+pub use self::api::start_error::{LimitError, StartError};
+pub use self::api::stats::Stats;
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, Problem,
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
     WriteBatch,
 };
-pub use self::background::{BackgroundJob, Job};
-pub use self::checkpoint::Image;
-pub use self::config::{Config, Gossip, Limits, Partitioning};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::executor::host::Signal;
-pub use self::observed::Said;
+pub use self::executor::tap::Said;
+pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::replies::Query;
-pub use self::start_error::{LimitError, StartError};
-pub use self::stats::Stats;
 pub use crate::cluster_state::about::{Difference, MachineStatus};
 pub use crate::cluster_state::enrollment::{JoinStage, PendingJoin};
 
@@ -274,7 +256,7 @@ impl<S: StateMachine> Node<S> {
             let found =
                 recovery::complete(&mut node.cx, node.host.get_mut(), &node.state.programs.own, found)?;
             node.resume(found.snapshot.clone())?;
-            if let Some(outdated) = features::outdated(&node.cx) {
+            if let Some(outdated) = upgrades::features::outdated(&node.cx) {
                 return Err(outdated.into());
             }
             node.start_raft(found)?;

@@ -17,9 +17,9 @@ use crate::base::id::NodeId;
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
 use crate::cluster_state::session::Proposal;
-use crate::node::exported::ExportRequest;
-use crate::node::extension::exchange::Direction;
-use crate::node::extension::{self, NodeRequest};
+use crate::node::backup::data::ExportRequest;
+use crate::node::compat::exchange::Direction;
+use crate::node::compat::{self, NodeRequest};
 use crate::node::{Caller, Rank, Rejection, Reply, Request};
 use crate::partition::metadata::Command;
 
@@ -237,9 +237,9 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
         Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => failed(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
         Reply::Answer { answer, .. } if kind == Logged::PolicyChange => {
-            failed(&extension::decode::<crate::application::access::PolicyError>(answer)?)
+            failed(&compat::decode::<crate::application::access::PolicyError>(answer)?)
         }
-        Reply::Answer { answer, .. } if kind == Logged::Enrollment => match extension::decode(answer)? {
+        Reply::Answer { answer, .. } if kind == Logged::Enrollment => match compat::decode(answer)? {
             EnrollmentResponse::NeedsProof => return None,
             EnrollmentResponse::Pending => "pending".to_owned(),
             EnrollmentResponse::Refused(refusal) => failed(&refusal),

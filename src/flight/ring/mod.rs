@@ -24,7 +24,7 @@ use crate::base::codec;
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
-use crate::node::extension::StateMessage;
+use crate::node::compat::StateMessage;
 use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
 
 /// A [`Step`] in the form in which the ring stores it.

@@ -8,7 +8,7 @@ use super::problem::Problem;
 use super::status::NotReady;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
-use crate::node::extension::Fields;
+use crate::node::compat::Fields;
 
 /// The health of a node, as returned by [`Node::health`](crate::node::Node::health).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

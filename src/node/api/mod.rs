@@ -1,10 +1,14 @@
 //! The inputs, outputs, messages, requests and status types of a node.
 
+pub(super) mod config;
 mod health;
 mod io;
+pub(super) mod job;
 mod message;
 mod problem;
 mod request;
+pub(super) mod start_error;
+pub(super) mod stats;
 mod status;
 
 pub use self::health::{Health, Integrity};

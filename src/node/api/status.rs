@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::application::state_machine::{OtherRules, StateGap};
 use crate::base::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
-use crate::node::stats::Stats;
+use crate::node::api::stats::Stats;
 use crate::raft::{self, Indexes};
 use crate::{formation, swim};
 

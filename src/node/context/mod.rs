@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::gate::Gate;
 use super::membership::links::Links;
-use super::policy::LoggedPolicy;
+use super::requests::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
@@ -201,7 +201,7 @@ impl Context {
         self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
     }
 
-    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`fetch`](super::fetch).
+    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`fetch`](super::snapshots::state_transfer).
     pub(super) fn skips_to(&self, index: LogIndex) -> bool {
         self.lacks_state && self.applied < index
     }

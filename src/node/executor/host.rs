@@ -19,9 +19,9 @@ use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
 use crate::cluster_state::ledger::{ClusterState, Effect};
-use crate::node::background::Work;
-use crate::node::extension::encode;
-use crate::node::observed::{Said, StateMachineTap};
+use crate::node::api::job::Work;
+use crate::node::compat::encode;
+use crate::node::executor::tap::{Said, StateMachineTap};
 
 /// What a driver that holds back waiting queries has to know. No output of the node depends on it.
 #[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]

@@ -5,8 +5,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use super::task::{Results, Task};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::{lock, unpoisoned};
-use crate::node::background::Work;
-use crate::node::extension::NodeRequest;
+use crate::node::api::job::Work;
+use crate::node::compat::NodeRequest;
 
 /// The place to which a job returns the state machine.
 pub(super) struct ReturnSlot<S> {

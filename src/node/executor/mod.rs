@@ -34,6 +34,7 @@
 pub(super) mod calls;
 pub(super) mod host;
 mod loan;
+pub(super) mod tap;
 pub(super) mod task;
 
 use core::time::Duration;
@@ -42,11 +43,11 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
-use super::part::Part;
+use super::parts::Part;
 use super::requests::permissions::Submitted;
 use super::requests::replies::Query;
 use super::requests::throttle::WAIT_MAX;
-use super::{Event, Rejection, extension};
+use super::{Event, Rejection, compat};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ControlEntry, Lookahead};
@@ -263,7 +264,7 @@ impl Part for Executor {
         }
         if let Some(leader) = cx.leader().filter(|_| self.tells_at(cx).is_some_and(|due| due <= cx.now)) {
             self.tells_at = cx.now + cx.election_timeout() / 4;
-            cx.send_to(leader, extension::message(cx.call_id(0), [ControlEntry::Behind]));
+            cx.send_to(leader, compat::message(cx.call_id(0), [ControlEntry::Behind]));
         }
     }
 

@@ -1,5 +1,8 @@
 //! Cluster membership: how a node joins, which nodes it connects to, and how the leader changes the members.
 
 pub(super) mod changes;
+pub(super) mod gossip;
 pub(super) mod join;
+pub(super) mod leaving;
 pub(super) mod links;
+pub(super) mod other_cluster;

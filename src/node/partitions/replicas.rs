@@ -19,7 +19,7 @@ use crate::base::knobs::Knob;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::requests::permissions::{check_records, fingerprint};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};

@@ -34,8 +34,8 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::executor::calls::{self, Unrestored};
-use super::rules::check_folder;
 use super::snapshots::read_back::verified_snapshot;
+use super::upgrades::versions::check_folder;
 use super::{StartError, StateMachineFailure, WriteBatch};
 use crate::application::state_machine::stored::{Replica, Upkeep};
 use crate::application::state_machine::{

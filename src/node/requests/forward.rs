@@ -21,10 +21,10 @@ use crate::base::id::{BootId, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
+use crate::node::compat::{self, NodeRequest};
 use crate::node::context::Context;
-use crate::node::extension::{self, NodeRequest};
-use crate::node::features::forwards_travel_together;
-use crate::node::part::Part;
+use crate::node::parts::Part;
+use crate::node::upgrades::features::forwards_travel_together;
 use crate::node::{CallId, Message, Reply};
 use crate::raft::SoftState;
 
@@ -123,10 +123,8 @@ impl Forwards {
                 (bytes, named) = (0, None);
             }
             if let Some(sender) = sender.filter(|sender| cx.has_access_control() && named != Some(**sender)) {
-                wanted.push((
-                    cx.call_id(0),
-                    Proposal::Command(extension::encode(&NodeRequest::Sender(*sender))),
-                ));
+                wanted
+                    .push((cx.call_id(0), Proposal::Command(compat::encode(&NodeRequest::Sender(*sender)))));
                 named = Some(*sender);
             }
             bytes += proposal.length();

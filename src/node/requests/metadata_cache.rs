@@ -9,10 +9,10 @@ use super::replies::ReadRequest;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
-use crate::node::background::Work;
+use crate::node::api::job::Work;
 use crate::node::context::Context;
-use crate::node::part::Part;
 use crate::node::partitions::controller::Control;
+use crate::node::parts::Part;
 use crate::node::{BackgroundJob, Reply};
 
 /// Number of partitions above which the metadata is encoded in the background.

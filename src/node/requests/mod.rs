@@ -6,6 +6,7 @@ pub(super) mod metadata_cache;
 pub(super) mod metadata_watch;
 pub(super) mod origin;
 pub(super) mod permissions;
+pub(super) mod policy;
 pub(super) mod proposals;
 mod queue;
 pub(super) mod reads;

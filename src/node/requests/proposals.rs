@@ -14,8 +14,8 @@ use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, Proposal};
 use crate::node::context::Context;
-use crate::node::features::holds_proposals_until;
-use crate::node::part::Part;
+use crate::node::parts::Part;
+use crate::node::upgrades::features::holds_proposals_until;
 use crate::node::{CallId, Message, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
 

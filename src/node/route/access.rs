@@ -4,9 +4,9 @@ use crate::application::access::{Change, Policy, PolicyError, Sender};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
 use crate::cluster_state::session::ControlEntry;
-use crate::node::extension::{self, NodeRequest};
-use crate::node::features::is_raising_first_level;
+use crate::node::compat::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
+use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Input, Node, Rejection, Reply, Request};
 use crate::raft::{self, Persist};
 
@@ -86,7 +86,7 @@ impl<S: StateMachine> Node<S> {
         let is_member = |node| cx.membership().is_some_and(|members| members.contains(node));
         let checked = cx.has_access_control().then(|| cx.access.policy.check(operator, &change, is_member));
         if let Err(error) = checked.unwrap_or(Err(PolicyError::FeatureLevel)) {
-            return cx.reply(id, Reply::Answer { applied: cx.applied, answer: extension::encode(&error) });
+            return cx.reply(id, Reply::Answer { applied: cx.applied, answer: compat::encode(&error) });
         }
         let (command, before) =
             (ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());

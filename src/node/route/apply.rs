@@ -9,7 +9,7 @@ use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
 use crate::node::executor::{ExecutorCommand, calls};
-use crate::node::features::outdated;
+use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
@@ -213,7 +213,7 @@ impl<S: StateMachine> Node<S> {
         match found {
             Some((hash, ..)) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                crate::node::comparison::publish(cx, &state.programs, at, hashes);
+                crate::node::divergence::comparison::publish(cx, &state.programs, at, hashes);
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),

@@ -3,7 +3,7 @@
 use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::id::{NodeId, RequestId};
 use crate::cluster_state::session::Proposal;
-use crate::node::extension::{self, NodeRequest};
+use crate::node::compat::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
@@ -74,7 +74,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Passes the result of work on another thread to the part that waits for it.
     pub(super) fn handle_result(&mut self, id: RequestId, result: Request) {
-        if let Some((result, data)) = extension::data_in(&result) {
+        if let Some((result, data)) = compat::data_in(&result) {
             return self.handle_database_result(id, &result, data);
         }
         let Node { cx, state, .. } = self;
@@ -94,7 +94,7 @@ impl<S: StateMachine> Node<S> {
             }
             (_, Request::Propose(proposal)) => state.control.plan_found(id, proposal),
             (_, Request::QueryStale { query }) => {
-                state.metadata_cache.handle_encoded(cx, &state.watchers, id, extension::unwrap(&query));
+                state.metadata_cache.handle_encoded(cx, &state.watchers, id, compat::unwrap(&query));
             }
             (_, _) => {}
         }

@@ -9,20 +9,21 @@ mod apply;
 mod executor;
 mod jobs;
 mod membership;
+mod node_requests;
 mod requests;
 mod snapshots;
 mod stored;
 
+use super::compat::StateMessage;
 use super::executor::host::ClientPayload;
-use super::extension::StateMessage;
 use super::gate::OutboundMessage;
+use super::health::readiness::{answer_probe, is_probe};
 use super::membership::join::is_to_us;
-use super::part::Part;
 use super::partitions::repair;
-use super::readiness::{answer_probe, is_probe};
+use super::parts::Part;
+use super::parts::state::State;
 use super::requests::authority::{Rank, is_revoked};
-use super::state::State;
-use super::{CallId, Caller, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, extension};
+use super::{CallId, Caller, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, compat};
 use crate::application::access::Permissions;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
@@ -337,7 +338,7 @@ impl<S: StateMachine> Node<S> {
     /// Handles a message that is an [`extension`].
     fn handle_notes(&mut self, call: CallId, reply: &Reply) {
         let Node { cx, state, .. } = self;
-        match extension::notes_in(reply) {
+        match compat::notes_in(reply) {
             [Some(ControlEntry::Introduction { rules, asks }), second] => {
                 let initial =
                     if let Some(ControlEntry::InitialState(hash)) = second { Some(hash) } else { None };

@@ -9,16 +9,16 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal, SESSIONS_END};
+use crate::node::compat::exchange::Direction;
+use crate::node::compat::{self, NodeRequest};
 use crate::node::executor::ReadOnlyCall;
-use crate::node::extension::exchange::Direction;
-use crate::node::extension::{self, NodeRequest};
-use crate::node::features::may_raise;
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::forward::with_senders;
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
+use crate::node::upgrades::features::may_raise;
 use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
 
@@ -28,7 +28,7 @@ impl<S: StateMachine> Node<S> {
             return self.handle_result(id, request);
         }
         if from == Caller::Node(self.cx.config.id)
-            && let Some((NodeRequest::Again(seen, sender), bytes)) = extension::data_in(&request)
+            && let Some((NodeRequest::Again(seen, sender), bytes)) = compat::data_in(&request)
         {
             let query = Query { sender: sender.into(), bytes, seen: Some(seen) };
             return self.queue_question(id, ReadRequest::State(query));
@@ -196,9 +196,7 @@ impl<S: StateMachine> Node<S> {
             (false, Ok(())) => return self.state.proposals.push(&self.cx, id, submitted),
             (false, Err(rejection)) => rejection,
             // Followers and clients of a release before that level cannot decode the variant.
-            (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => {
-                extension::rejection::disk_full()
-            }
+            (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => compat::rejection::disk_full(),
             (true, _) => Rejection::DiskFull,
         };
         let reply = self.cx.reject(rejection);

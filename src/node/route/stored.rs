@@ -6,7 +6,7 @@ use crate::application::state_machine::stored::Report;
 use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::{LogIndex, NodeId, RequestId};
 use crate::cluster_state::session::ClusterTime;
-use crate::node::extension::{NodeRequest, StateMessage};
+use crate::node::compat::{NodeRequest, StateMessage};
 use crate::node::{Config, Durable, Event, Halt, Node, Rejection, StartError};
 use crate::raft::Content;
 

@@ -15,8 +15,8 @@ use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, 
 use crate::base::effort;
 use crate::base::primitives::{lock, to_u64};
 use crate::cluster_state::ledger::ClusterState;
-use crate::node::background::BackgroundJob;
-use crate::node::exported::Export;
+use crate::node::api::job::BackgroundJob;
+use crate::node::backup::data::Export;
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;
@@ -33,7 +33,7 @@ pub(in crate::node) struct Jobs {
     pub(in crate::node) background: VecDeque<BackgroundJob>,
     /// The database of a state on disk.
     pub(in crate::node) replica: Option<Replica>,
-    /// The data of the [exports](crate::node::export) in progress.
+    /// The data of the [exports](crate::node::backup::exports) in progress.
     pub(in crate::node) exports: BTreeMap<u64, Arc<Mutex<Export>>>,
     /// Checksums of the snapshot in progress, and of the latest one.
     next_checksum: Arc<OnceLock<u64>>,

@@ -21,6 +21,7 @@
 
 pub(super) mod jobs;
 pub(super) mod read_back;
+pub(super) mod state_transfer;
 pub(super) mod transfer;
 
 use core::time::Duration;
@@ -31,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::executor::calls;
-use super::part::Part;
+use super::parts::Part;
 use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::primitives::to_u64;

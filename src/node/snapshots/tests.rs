@@ -14,8 +14,8 @@ use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
-use crate::node::extension::rejection;
-use crate::node::part::Part as _;
+use crate::node::compat::rejection;
+use crate::node::parts::Part as _;
 use crate::node::tests::catch_up;
 use crate::node::{
     Caller, Config, Halt, Input, Limits, Message, Node, Output, Rejection, Reply, Request, SnapshotMessage,

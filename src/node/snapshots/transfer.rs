@@ -32,7 +32,7 @@ use crate::base::time::Instant;
 use crate::formation::FormationState;
 use crate::node::context::Context;
 use crate::node::membership::join::JoinState;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::{Message, SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 

@@ -8,7 +8,7 @@ use super::{Client, Wire};
 use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
 use crate::client::ClientError;
 use crate::node::Reply;
-use crate::node::extension::{self, NodeRequest};
+use crate::node::compat::{self, NodeRequest};
 
 /// Maximum time to wait for the certificate of one member.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ impl Client {
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.carry_out(|| NodeRequest::Policy.into()).await?;
         let Reply::Answer { answer, .. } = &reply else { return Err(ClientError::unexpected(&reply).into()) };
-        Ok(extension::decode(answer).ok_or(PolicyError::FeatureLevel)?)
+        Ok(compat::decode(answer).ok_or(PolicyError::FeatureLevel)?)
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -103,7 +103,7 @@ impl Client {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
             Reply::Answer { answer, .. } => {
-                Err(extension::decode(&answer).unwrap_or(PolicyError::FeatureLevel).into())
+                Err(compat::decode(&answer).unwrap_or(PolicyError::FeatureLevel).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

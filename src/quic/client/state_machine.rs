@@ -8,7 +8,7 @@ use super::Recorded;
 use super::session::PAUSE;
 use crate::application::kv::{Answer, Query, Range, decode_answer};
 use crate::base::id::{LogIndex, PeerName};
-use crate::node::extension::{self, NodeRequest};
+use crate::node::compat::{self, NodeRequest};
 use crate::node::{Health, MachineStatus, Reply, Request, Status};
 use crate::quic::{Client, ClientError};
 use crate::raft::Entry;
@@ -159,7 +159,7 @@ impl Client {
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 fn machine_in(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {
-        Reply::Answer { answer, .. } => Ok(extension::decode(&answer)),
+        Reply::Answer { answer, .. } => Ok(compat::decode(&answer)),
         Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(ClientError::unexpected(&other)),
     }

@@ -13,7 +13,7 @@ use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
     ReplacedMember, TokenStatus, shown_id,
 };
-use crate::node::extension::{self, NodeRequest};
+use crate::node::compat::{self, NodeRequest};
 use crate::node::{Caller, Health, Members, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
@@ -162,7 +162,7 @@ impl Client {
             .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(newcomer)).into())
             .await?;
         let Reply::Answer { answer, .. } = &reply else { return Err(unexpected(&reply)) };
-        match extension::decode(answer) {
+        match compat::decode(answer) {
             Some(EnrollmentResponse::Preview(former)) => Ok(former),
             Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
             other => Err(unexpected(&other)),
@@ -213,7 +213,7 @@ impl Client {
             let reply = self.carry_out(|| request.clone()).await?;
             let Reply::Answer { answer, .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the question to its state machine.
-            match extension::decode(&answer).ok_or(JoinRefusal::FeatureLevel)? {
+            match compat::decode(&answer).ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(PAUSE).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
                 answer @ (EnrollmentResponse::Done

@@ -20,7 +20,7 @@ use crate::base::codec;
 use crate::base::id::LogIndex;
 use crate::client::{Failure, check_length};
 use crate::cluster_state::session::Proposal;
-use crate::node::extension::{self, NodeRequest};
+use crate::node::compat::{self, NodeRequest};
 use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 
@@ -262,7 +262,7 @@ impl<T: Replicated> TypedClient<'_, T> {
     /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
     async fn version_without_machine(&self) -> Result<u16, ClientError> {
         let reply = self.client.carry_out(|| NodeRequest::Machine.into()).await?;
-        let status = if let Reply::Answer { answer, .. } = reply { extension::decode(&answer) } else { None };
+        let status = if let Reply::Answer { answer, .. } = reply { compat::decode(&answer) } else { None };
         let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
         T::rules().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
         Ok(in_force.version)

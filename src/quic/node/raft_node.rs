@@ -21,7 +21,7 @@ use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock, Disk, DriverError, Handle, Meter, Observer, Watched, recorder};
-use crate::node::extension::NodeRequest;
+use crate::node::compat::NodeRequest;
 use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply, Request, Status};
 use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;

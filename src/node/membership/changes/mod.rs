@@ -40,7 +40,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
 use crate::node::context::{Context, UNCLAIMED};
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::requests::authority::is_revoked;
 use crate::node::requests::proposals::Proposals;
 use crate::node::{Caller, MemberStatus, Members, Message, Notice, Output, Rejection, Reply, api};

@@ -36,7 +36,7 @@ use crate::cluster_state::session::seal_listing;
 use crate::formation::{self, FormationState, Refusal};
 use crate::node::context::{Context, UNCLAIMED};
 use crate::node::gate::OutboundMessage;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::{CallId, Life, Message, Notice, Peer};
 use crate::raft::{self, Change, ChangeError, SoftState, Step};
 use crate::swim;

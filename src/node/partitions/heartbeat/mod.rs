@@ -13,7 +13,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::Ordered;
 use crate::node::Message;
 use crate::node::context::Context;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Delta, NodeState};

@@ -35,7 +35,7 @@ use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, ReadI
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::{Config, Event, Integrity, Message, Output};
 use crate::partition::log::{Logs, Read};
 use crate::partition::records;

@@ -14,7 +14,7 @@ use crate::base::id::{
 };
 use crate::cluster_state::enrollment::JoiningNode;
 use crate::cluster_state::session::Ticket;
-use crate::node::exported::{ExportRequest, ExportResult};
+use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{CallId, Config, Event, Input, Life, Limits, Notice, Partitioning, Reply, SnapshotMeta};
 use crate::partition::controller::Heartbeat;
@@ -358,8 +358,8 @@ fn only_a_member_forwards_proposals_and_only_with_their_sender() {
     let term = cluster.nodes[&LEADER].standing().unwrap().term;
     let mut reply_to = |from: u64, number: u64, sender: Option<Sender>| {
         let call = |number| CallId { node: id(from), boot: BootId::new(1 << 40), number };
-        let named = sender
-            .map(|sender| Proposal::Command(crate::node::extension::encode(&NodeRequest::Sender(sender))));
+        let named =
+            sender.map(|sender| Proposal::Command(crate::node::compat::encode(&NodeRequest::Sender(sender))));
         let proposal = Proposal::Metadata(Box::new(Command::CancelPlan { plan: LogIndex::new(1) }));
         let wanted =
             named.map(|named| (call(0), named)).into_iter().chain([(call(number), proposal)]).collect();

@@ -24,7 +24,7 @@ use crate::base::id::{LogIndex, NodeId, RequestId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::node::part::Part;
+use crate::node::parts::Part;
 use crate::node::{CallId, Message, Rejection};
 use crate::raft::{self, Role};
 

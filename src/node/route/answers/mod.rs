@@ -7,15 +7,15 @@ use crate::application::state_machine::{Frozen, QueryContext, StateMachine, catc
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::cluster_state::session::Proposal;
-use crate::node::background::Work;
+use crate::node::api::job::Work;
+use crate::node::compat::{self, NodeRequest};
 use crate::node::executor::ReadOnlyCall;
 use crate::node::executor::calls::QueryOutcome;
 use crate::node::executor::host::ClientPayload;
-use crate::node::extension::{self, NodeRequest};
+use crate::node::parts::state::State;
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::ReadRequest;
-use crate::node::state::State;
 use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
 
 /// Maximum number of answers that are made at a time.
@@ -92,7 +92,7 @@ impl<S: StateMachine> Node<S> {
             }
             ReadRequest::Policy => Reply::Answer {
                 applied: self.cx.applied,
-                answer: extension::encode(self.cx.cluster_state.policy()),
+                answer: compat::encode(self.cx.cluster_state.policy()),
             },
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
@@ -162,7 +162,7 @@ impl<S: StateMachine> Node<S> {
         };
         let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.try_write()) {
             Ok(Ok(answer)) => Request::Query { query: answer },
-            Ok(Err(error)) => extension::with_data(&NodeRequest::NotRun, error.as_bytes()),
+            Ok(Err(error)) => compat::with_data(&NodeRequest::NotRun, error.as_bytes()),
             Err(message) => Request::Propose(Proposal::Command(message.into())),
         });
         self.cx.jobs.background.push_back(BackgroundJob::new(

@@ -1,4 +1,4 @@
-//! Reads the replicated state from the [export](crate::node::exported) of one node.
+//! Reads the replicated state from the [export](crate::node::backup::data) of one node.
 
 use core::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
 use crate::driver::Owner;
-use crate::node::exported::{ExportRequest, ExportResult, Source, StatePart};
-use crate::node::extension::{self, NodeRequest};
+use crate::node::backup::data::{ExportRequest, ExportResult, Source, StatePart};
+use crate::node::compat::{self, NodeRequest};
 use crate::node::{Health, Rejection, Reply, Request};
 use crate::quic::Client;
 use crate::raft::{HardState, Snapshot};
@@ -162,7 +162,7 @@ async fn ask_if_supported(
 fn result_in(reply: &Reply) -> Option<(ExportResult, Bytes)> {
     let Reply::Answer { answer, .. } = reply else { return None };
     let (NodeRequest::Exported(_, result), data) =
-        extension::data_in(&Request::QueryStale { query: answer.clone() })?
+        compat::data_in(&Request::QueryStale { query: answer.clone() })?
     else {
         return None;
     };

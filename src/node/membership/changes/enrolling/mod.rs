@@ -22,9 +22,9 @@ use crate::cluster_state::enrollment::{
 };
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
-use crate::node::features::is_raising_first_level;
 use crate::node::requests::authority::is_revoked;
-use crate::node::{Rejection, Reply, extension};
+use crate::node::upgrades::features::is_raising_first_level;
+use crate::node::{Rejection, Reply, compat};
 use crate::raft::{self, MEMBERS_MAX};
 
 /// Feature level from which all members understand the entries.
@@ -84,7 +84,7 @@ pub(in crate::node) fn answer_enrollment(
     };
     Reply::Answer {
         applied: cx.applied,
-        answer: extension::encode(&answer.unwrap_or_else(EnrollmentResponse::Refused)),
+        answer: compat::encode(&answer.unwrap_or_else(EnrollmentResponse::Refused)),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::application::kv::KeyValue;
 use crate::cluster_state::enrollment::token_id;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::Proposal;
-use crate::node::extension::NodeRequest;
+use crate::node::compat::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::tests::start_with_replicas;
 use crate::node::{Caller, Lane, Limits, NotReady, Request};
@@ -34,7 +34,7 @@ fn order(cluster: &mut Cluster<KeyValue>, order: &EnrollmentRequest) -> Enrollme
         let Reply::Answer { answer, .. } = cluster.ask(cluster.leader(), Caller::Operator, request) else {
             panic!("rejected")
         };
-        match extension::decode(&answer).unwrap() {
+        match compat::decode(&answer).unwrap() {
             EnrollmentResponse::Pending => cluster.pass(SECOND / 100),
             answer @ (EnrollmentResponse::Done
             | EnrollmentResponse::Refused(_)

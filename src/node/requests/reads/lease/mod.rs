@@ -26,7 +26,7 @@
 //!
 //! In the last two cases, a round in progress renews nothing.
 //!
-//! Voters of earlier versions make no promises. So a lease needs a [feature level](crate::node::features) that only
+//! Voters of earlier versions make no promises. So a lease needs a [feature level](crate::node::upgrades::features) that only
 //! members of this version or a later one support.
 
 use core::time::Duration;
@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::Term;
 use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::node::features::voters_keep_promises;
+use crate::node::upgrades::features::voters_keep_promises;
 use crate::raft::TICK;
 
 /// Lease of a leader.

@@ -1,0 +1,114 @@
+//! Reasons why a node cannot start.
+
+use core::time::Duration;
+
+use crate::application::state_machine::{DatabaseError, OtherRules, RestoreError};
+use crate::node::{Outdated, StateMachineFailure};
+use crate::partition::controller::SettingsError;
+use crate::raft::{FlowError, RecoveryError, TimingError};
+use crate::swim;
+
+/// Shortest allowed interval of repeated work.
+pub(in crate::node) const TIME_MIN: Duration = Duration::from_millis(1);
+
+/// The reason why a node cannot start. Its durable state is unchanged.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The election timeout or the heartbeat interval is invalid.
+    #[error(transparent)]
+    Timing(#[from] TimingError),
+    /// The flow control limits for replication are invalid.
+    #[error(transparent)]
+    Flow(#[from] FlowError),
+    /// A limit or an interval is invalid.
+    #[error(transparent)]
+    Limit(#[from] LimitError),
+    /// The SWIM settings are invalid.
+    #[error(transparent)]
+    Gossip(#[from] swim::ConfigError),
+    /// The partitioning settings are invalid.
+    #[error(transparent)]
+    Partitioning(#[from] SettingsError),
+    /// The durable state is inconsistent, because the disk has lost or changed synced data.
+    ///
+    /// Starting from it could lose acknowledged writes. Check the disk. Do not restore an older copy of the data
+    /// directory while the cluster runs, because the copy lacks votes and acknowledgments that the node has sent since.
+    /// Quarantine the files instead, as `driver::quarantine_store` does, and the cluster rebuilds the node.
+    #[error("the data directory is inconsistent: {0}; the disk has lost or changed synced data: check it")]
+    Recovery(#[from] RecoveryError),
+    /// The node was removed from its cluster. Its data directory cannot be reused.
+    #[error(
+        "this node was removed from its cluster: give it a new id, with a certificate for it, and an empty data directory"
+    )]
+    Removed,
+    /// The cluster's feature level is higher than this release supports. Use a later release.
+    #[error(transparent)]
+    Outdated(#[from] Outdated),
+    /// A forced recovery was requested for a data directory that does not belong to a cluster member.
+    #[error("the data directory does not belong to a member of a cluster")]
+    NoMember,
+    /// The data directory belongs to a cluster member, but its snapshot is missing.
+    ///
+    /// Proceed as for [`StartError::Recovery`].
+    #[error("the data directory belongs to a cluster member, but its snapshot is missing; check the disk")]
+    SnapshotMissing,
+    /// The data directory needs another state machine, or a version that this binary does not support.
+    ///
+    /// Start a binary that supports it.
+    #[error(transparent)]
+    #[doc(alias = "IncompatibleStateMachine")]
+    OtherRules(#[from] OtherRules),
+    /// The state machine cannot restore the durable snapshot.
+    #[error("the durable snapshot cannot be restored: {0}")]
+    Snapshot(#[from] RestoreError),
+    /// The state machine has panicked or returned an error.
+    #[error(transparent)]
+    StateMachineFailed(#[from] StateMachineFailure),
+    /// The state machine cannot encode its initial state. The value is the reason.
+    #[error("the initial state cannot be saved: {0}")]
+    InitialState(String),
+    /// The database of a state on disk cannot be used.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+}
+
+impl StartError {
+    /// Returns whether a restart would fail the same way until an operator changes a setting, a file or the binary.
+    #[must_use]
+    pub fn needs_correction(&self) -> bool {
+        match self {
+            StartError::Timing(_)
+            | StartError::Flow(_)
+            | StartError::Limit(_)
+            | StartError::Gossip(_)
+            | StartError::Partitioning(_)
+            | StartError::Removed
+            | StartError::Outdated(_)
+            | StartError::NoMember
+            | StartError::OtherRules(_)
+            | StartError::StateMachineFailed(_)
+            | StartError::InitialState(_)
+            | StartError::Snapshot(_) => true,
+            StartError::Database(error) => !matches!(error, DatabaseError::Failed(_)),
+            StartError::Recovery(_) | StartError::SnapshotMissing => false,
+        }
+    }
+}
+
+/// A limit or an interval in the configuration is invalid. The node was not started.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LimitError {
+    /// The named limit is zero. Use 1 or more.
+    #[error("{0} is 0, so no request could be served: use 1 or more")]
+    Zero(&'static str),
+    /// The interval is shorter than 1 ms.
+    #[error("{name} is {found:?}, which would keep the node in a busy loop: use {TIME_MIN:?} or more")]
+    TooShort {
+        /// Name of the setting.
+        name: &'static str,
+        /// Value of the setting.
+        found: Duration,
+    },
+}

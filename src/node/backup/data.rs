@@ -1,0 +1,132 @@
+//! The data of an [export](super::exports), and the requests and results with which a client reads it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::application::state_machine::stored::{Archive, Replica};
+use crate::base::codec;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::formation::FormationState;
+use crate::raft::{CommittedEntries, Entry, Membership, Position};
+
+/// A request of a client about its export. Each one may be repeated.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum ExportRequest {
+    /// Begin an export that includes the entry at this index.
+    Begin { includes: LogIndex },
+    /// Return the fragment with this number: the last one again, or the next one.
+    Read(u64),
+    /// Release the export.
+    End,
+}
+
+/// The result of a job, and the answer to the client. Data follows it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum ExportResult {
+    /// The export has begun. In the answer, the data is a [`Source`].
+    Opened,
+    /// The data continues an encoded [`StatePart`].
+    Fragment { ends_part: bool },
+    /// All parts were read.
+    Complete,
+    /// The node does not have this export any more.
+    Released,
+    /// The data is the error of the database.
+    Failed,
+    /// The job could not do its work, but a later one may.
+    NotNow,
+    /// The job has freed the export. No request waits for it.
+    Dropped,
+}
+
+/// The node that exports its state, and the extent of that state.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Source {
+    pub(crate) node: NodeId,
+    pub(crate) standing: FormationState,
+    /// Position and members of the snapshot.
+    pub(crate) snapshot: Position,
+    pub(crate) membership: Membership,
+    pub(crate) term: Term,
+    /// Last index of the export. It is committed.
+    pub(crate) last: LogIndex,
+    pub(crate) has_database: bool,
+}
+
+/// A part of the state. All parts of one kind come before those of the next kind.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum StatePart {
+    Snapshot(Bytes),
+    Entries(Vec<Entry>),
+    Database(Bytes),
+}
+
+/// The data that a client has not read yet. The memory of the snapshot and of the entries is released once they are read.
+#[derive(Default)]
+pub(in crate::node) struct Export {
+    snapshot: Bytes,
+    entries: Option<CommittedEntries>,
+    database: Option<Archive>,
+    /// The rest of the last encoded part.
+    unsent: Bytes,
+    /// Number of the next fragment, once the data is pinned.
+    next: Option<u64>,
+    last: Option<(ExportResult, Bytes)>,
+}
+
+impl Export {
+    /// Starts over, with a view of the database and its journal after the snapshot.
+    pub(in crate::node) fn open(
+        &mut self,
+        replica: Option<&Replica>,
+        snapshot: LogIndex,
+    ) -> (ExportResult, Bytes) {
+        *self = Export::default();
+        match replica.map(|replica| replica.archive_after(snapshot)) {
+            Some(Ok(None)) => return (ExportResult::NotNow, Bytes::new()),
+            Some(Err(reason)) => return (ExportResult::Failed, reason.into()),
+            Some(Ok(archive)) => self.database = archive,
+            None => {}
+        }
+        (ExportResult::Opened, Bytes::new())
+    }
+
+    pub(in crate::node) fn pin(&mut self, snapshot: Bytes, entries: CommittedEntries) {
+        (self.snapshot, self.entries, self.next) = (snapshot, Some(entries), Some(0));
+    }
+
+    /// Returns a fragment of about `bytes` bytes. A part has several only if one entry, row or call is larger.
+    pub(in crate::node) fn read(&mut self, number: u64, bytes: usize) -> (ExportResult, Bytes) {
+        if self.next == Some(number) {
+            let fragment =
+                self.next_fragment(bytes).unwrap_or_else(|reason| (ExportResult::Failed, reason.into()));
+            (self.next, self.last) = (Some(number + 1), Some(fragment));
+        }
+        let last = self.last.clone().filter(|_| self.next == number.checked_add(1));
+        last.unwrap_or((ExportResult::Released, Bytes::new()))
+    }
+
+    fn next_fragment(&mut self, bytes: usize) -> Result<(ExportResult, Bytes), String> {
+        if self.unsent.is_empty() {
+            let Some(part) = self.next_part(bytes)? else {
+                return Ok((ExportResult::Complete, Bytes::new()));
+            };
+            self.unsent = codec::encode(&part).into();
+        }
+        let fragment = self.unsent.split_to(self.unsent.len().min(2 * bytes));
+        Ok((ExportResult::Fragment { ends_part: self.unsent.is_empty() }, fragment))
+    }
+
+    fn next_part(&mut self, bytes: usize) -> Result<Option<StatePart>, String> {
+        if !self.snapshot.is_empty() {
+            return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(self.snapshot.len().min(bytes)))));
+        }
+        self.snapshot = Bytes::new();
+        if let Some(entries) = self.entries.as_mut().and_then(|entries| entries.take(bytes)) {
+            return Ok(Some(StatePart::Entries(entries)));
+        }
+        self.entries = None;
+        let part = self.database.as_mut().map_or(Ok(None), |database| database.next_part(bytes))?;
+        Ok(part.map(StatePart::Database))
+    }
+}

@@ -1,0 +1,196 @@
+//! Exports the replicated state of a running node for a backup.
+//!
+//! ```text
+//!   Begin ─► job: open a view of the database ─► pin the snapshot and the committed entries ─► Source
+//!   Read(n) ─► job: encode the next part ─► Fragment          snapshot … entries … database …
+//!   End, or a long silence ─► job: release everything
+//! ```
+//!
+//! An export shares its memory with the node, so it begins in one short step and needs no new snapshot. It does not depend on
+//! the node's role, and it outlives log compaction. The view is opened first, so the pinned entries include every command in it.
+//!
+//! The pinned data belongs to the jobs. The node keeps only the sessions, and a replay finds the fragments among its inputs.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::data::{Export, ExportRequest, ExportResult, Source};
+use crate::base::codec;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::primitives::{lock, to_usize};
+use crate::base::time::Instant;
+use crate::node::api::job::{BackgroundJob, Work};
+use crate::node::compat::{self, NodeRequest};
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::requests::origin::Origin;
+use crate::node::{Rejection, Reply};
+use crate::raft::Position;
+
+/// Maximum number of exports at a time. Each one can hold a snapshot that the node has replaced.
+const SESSIONS_MAX: usize = 4;
+/// Time without a request after which an export is released, and after which a new one may take its place.
+const IDLE_MAX: Duration = Duration::from_secs(120);
+const IDLE_MIN: Duration = Duration::from_secs(10);
+/// Size of a part, in chunks of a snapshot, and its maximum in bytes.
+const CHUNKS_PER_PART: u64 = 4;
+const PART_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The exports in progress, by the random ID that each client has chosen.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Exports(BTreeMap<u64, Session>);
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Session {
+    /// Position of the node's snapshot before the view was opened.
+    snapshot: Position,
+    /// Index that the export must include.
+    includes: LogIndex,
+    /// The request for which a job is running.
+    waiting: Option<RequestId>,
+    used: Instant,
+}
+
+impl Exports {
+    pub(in crate::node) fn handle_request(
+        &mut self,
+        cx: &mut Context,
+        id: RequestId,
+        key: u64,
+        request: ExportRequest,
+    ) {
+        if self.0.get(&key).is_some_and(|session| session.waiting.is_some()) {
+            return cx.refuse_request(id, Rejection::Busy);
+        }
+        match (request, self.0.get_mut(&key)) {
+            (ExportRequest::Begin { includes }, _) => self.begin(cx, id, key, includes),
+            (ExportRequest::Read(number), Some(session)) => {
+                session.waiting = Some(id);
+                let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
+                let bytes = to_usize(bytes.clamp(1, PART_BYTES_MAX));
+                run(cx, key, move |export| export.read(number, bytes));
+            }
+            (ExportRequest::Read(_) | ExportRequest::End, _) => {
+                self.release(cx, key);
+                answer(cx, id, key, (ExportResult::Released, &[]));
+            }
+        }
+    }
+
+    fn begin(&mut self, cx: &mut Context, id: RequestId, key: u64, includes: LogIndex) {
+        let has_room = |all: &Exports| all.0.len() < SESSIONS_MAX || all.0.contains_key(&key);
+        if let Some((_, idle)) =
+            self.oldest().filter(|(used, _)| !has_room(self) && *used + IDLE_MIN <= cx.now)
+        {
+            self.release(cx, idle);
+        }
+        let Some(snapshot) =
+            cx.snapshot.as_ref().map(|latest| latest.at).filter(|_| has_room(self) && !cx.lacks_state)
+        else {
+            return cx.refuse_request(id, Rejection::Busy);
+        };
+        self.0.insert(key, Session { snapshot, includes, waiting: Some(id), used: cx.now });
+        let replica = cx.jobs.replica.clone();
+        run(cx, key, move |export| export.open(replica.as_ref(), snapshot.index));
+    }
+
+    /// Answers the request for which a job has run.
+    pub(in crate::node) fn handle_result(
+        &mut self,
+        cx: &mut Context,
+        key: u64,
+        result: ExportResult,
+        data: &[u8],
+    ) {
+        let Some(session) = self.0.get_mut(&key).filter(|_| result != ExportResult::Dropped) else { return };
+        let Some(id) = session.waiting.take() else { return };
+        session.used = cx.now;
+        match result {
+            ExportResult::Opened => match pin(cx, key, session) {
+                Some(source) => answer(cx, id, key, (result, &codec::encode(&source))),
+                None => {
+                    self.release(cx, key);
+                    cx.refuse_request(id, Rejection::Busy);
+                }
+            },
+            ExportResult::NotNow | ExportResult::Dropped => cx.refuse_request(id, Rejection::Busy),
+            ExportResult::Fragment { .. }
+            | ExportResult::Complete
+            | ExportResult::Released
+            | ExportResult::Failed => answer(cx, id, key, (result, data)),
+        }
+    }
+
+    /// Returns the export that has been idle for the longest time, with the time of its last answer.
+    fn oldest(&self) -> Option<(Instant, u64)> {
+        self.0
+            .iter()
+            .filter(|(_, session)| session.waiting.is_none())
+            .map(|(key, session)| (session.used, *key))
+            .min()
+    }
+
+    fn release(&mut self, cx: &mut Context, key: u64) {
+        if self.0.remove(&key).is_some() {
+            run(cx, key, |_| (ExportResult::Dropped, Bytes::new()));
+            cx.jobs.exports.remove(&key);
+        }
+    }
+}
+
+/// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
+fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
+    let fits_view = |at| !cx.is_on_disk || (at == session.snapshot && !cx.lacks_state);
+    let (raft, snapshot) = (cx.raft.as_ref()?, cx.snapshot.as_ref().filter(|latest| fits_view(latest.at))?);
+    let entries =
+        raft.committed_after(snapshot.at.index).filter(|entries| entries.last() >= session.includes)?;
+    let source = Source {
+        node: cx.config.id,
+        standing: cx.formation.standing().clone(),
+        snapshot: snapshot.at,
+        membership: snapshot.membership.clone(),
+        term: raft.standing().term,
+        last: entries.last(),
+        has_database: cx.is_on_disk,
+    };
+    // No job of this export is running, so the lock is free.
+    let mut export = lock(cx.jobs.exports.entry(key).or_default());
+    export.pin(snapshot.state.clone(), entries);
+    Some(source)
+}
+
+fn answer(cx: &mut Context, id: RequestId, key: u64, (result, data): (ExportResult, &[u8])) {
+    let answer = compat::encode_with_data(&NodeRequest::Exported(key, result), data);
+    cx.reply(id, Reply::Answer { applied: cx.applied, answer });
+}
+
+fn run(cx: &mut Context, key: u64, work: impl FnOnce(&mut Export) -> (ExportResult, Bytes) + Send + 'static) {
+    let export = Arc::clone(cx.jobs.exports.entry(key).or_default());
+    let not_run = compat::with_data(&NodeRequest::Exported(key, ExportResult::NotNow), &[]);
+    let work = Work::once(not_run, move |_| {
+        let (result, data) = work(&mut lock(&export));
+        compat::with_data(&NodeRequest::Exported(key, result), &data)
+    });
+    cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+}
+
+impl Part for Exports {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.oldest().map(|(used, _)| used + IDLE_MAX)
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        while let Some((_, key)) = self.oldest().filter(|(used, _)| *used + IDLE_MAX <= cx.now) {
+            self.release(cx, key);
+        }
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        let waiting = self.0.values_mut().filter_map(|session| session.waiting.take());
+        waiting.for_each(|id| cx.refuse_request(id, Rejection::Halted));
+    }
+}

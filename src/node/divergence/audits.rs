@@ -1,0 +1,181 @@
+//! Audits: compares states that are too large to be hashed at each [mark](super::comparison), and measures them.
+//!
+//! ```text
+//!   leader: audit ─► log ─► all nodes: freeze the state ─► job: encode, verify, hash
+//!   leader: its own hash ─► log ─► each node compares it with its own
+//! ```
+//!
+//! An audit costs each node as much processor time as a snapshot, so the time between two grows with the state. A node
+//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`TIMERS`].
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::application::state_machine::RestoreError;
+use crate::application::state_machine::stored::RowHasher;
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::to_u64;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ControlEntry, TIMERS};
+use crate::node::Event;
+use crate::node::api::job::{BackgroundJob, Work};
+use crate::node::compat::NodeRequest;
+use crate::node::context::Context;
+use crate::node::executor::calls;
+use crate::node::parts::Part;
+use crate::node::requests::origin::Origin;
+use crate::node::snapshots::read_back;
+use crate::raft;
+
+/// Shortest time between two audits.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// Bytes of state for each second between two audits. They then take about 1 % of a processor.
+const BYTES_PER_SECOND: u64 = 512 * 1024;
+/// Number of unapplied entries above which a node skips an audit.
+const BACKLOG_MAX: u64 = 4096;
+
+/// A leader, the versions that its binary supports, and its hash.
+pub(in crate::node) type Claim = (NodeId, (u16, u16), u64);
+
+/// The last audit in which this node has taken part.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Audit {
+    at: LogIndex,
+    is_running: bool,
+    ours: Option<u64>,
+    theirs: Option<Claim>,
+}
+
+/// The audits of this node, and the size of its state.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Audits {
+    last: Option<Audit>,
+    /// Time at which the last audit was appended or applied.
+    began: Option<Instant>,
+    /// Whether a mark since then has found the state too large.
+    is_wanted: bool,
+    /// Length of the state when it was last encoded, and the bytes of the commands since then.
+    size: (u64, u64),
+    /// Size of its rows on disk.
+    rows: u64,
+}
+
+/// Returns the size from which on a state is near the limit for snapshots.
+fn threshold(cx: &Context) -> u64 {
+    cx.config.limits.snapshot_state_bytes_max / 4 * 3
+}
+
+impl Audits {
+    /// Notes whether the state was hashed at a mark.
+    pub(in crate::node) fn note_mark(&mut self, is_hashed: bool) {
+        self.is_wanted = !is_hashed;
+    }
+
+    pub(in crate::node) fn note_command(&mut self, length: usize) {
+        self.size.1 = self.size.1.saturating_add(to_u64(length));
+    }
+
+    /// Notes the length of an encoded state, and warns if followers will soon refuse it.
+    pub(in crate::node) fn note_length(&mut self, cx: &mut Context, length: usize) {
+        let bytes = to_u64(length);
+        self.size = (bytes, 0);
+        if self.is_near_limit(cx) {
+            cx.event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
+        }
+    }
+
+    /// Notes the estimated size of a database that was opened or fetched. That is no reason to read it all.
+    pub(in crate::node) fn note_rows(&mut self, cx: &Context, bytes: u64) {
+        (self.rows, self.began) = (bytes, self.began.or(Some(cx.now)));
+    }
+
+    /// Returns the size of the state when it was last measured.
+    pub(in crate::node) fn state_bytes(&self) -> u64 {
+        self.size.0 + self.rows
+    }
+
+    pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
+        self.size.0 >= threshold(cx)
+    }
+
+    /// Notes that an audit was applied. Returns whether this node takes part in it.
+    pub(in crate::node) fn note_audit(&mut self, cx: &Context) -> bool {
+        (self.began, self.is_wanted) = (Some(cx.now), false);
+        let backlog =
+            cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
+        backlog <= BACKLOG_MAX && self.last.is_none_or(|last| !last.is_running)
+    }
+
+    /// Begins the job that hashes a copy of the state at the last applied entry.
+    pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
+        self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
+        let version = cx.cluster_state.version();
+        let hash = move || {
+            let (frozen, verifier) = copy?;
+            let state = read_back::encode(|| frozen.write())?;
+            read_back::verify(verifier, version, &state)?;
+            let (of_rows, size) = rows.map_or(Ok((0, 0)), |hash| hash()).map_err(RestoreError)?;
+            Ok::<_, RestoreError>((xxh3_64(&state) ^ of_rows, state.len(), size))
+        };
+        let failed = NodeRequest::Audited(None).into();
+        let work = Work::once(failed, move |_| NodeRequest::Audited(hash().ok()).into());
+        cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+    }
+
+    /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
+    pub(in crate::node) fn end(
+        &mut self,
+        cx: &mut Context,
+        found: Option<(u64, usize, u64)>,
+    ) -> Option<LogIndex> {
+        let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
+        (audit.is_running, audit.ours) = (false, found.map(|(hash, ..)| hash));
+        let at = audit.at;
+        if let Some((_, length, rows)) = found {
+            self.rows = rows;
+            self.note_length(cx, length);
+        }
+        Some(at)
+    }
+
+    /// Notes the hash of a leader, if it is for the last audit.
+    pub(in crate::node) fn note_claim(&mut self, at: LogIndex, claim: Claim) {
+        if let Some(audit) = self.last.as_mut().filter(|audit| audit.at == at) {
+            audit.theirs = Some(claim);
+        }
+    }
+
+    /// Returns the last audit, if a leader has found another hash than this node.
+    pub(in crate::node) fn mismatch(&self) -> Option<(LogIndex, Claim)> {
+        let audit = self.last?;
+        let (ours, claim) = audit.ours.zip(audit.theirs)?;
+        (ours != claim.2).then_some((audit.at, claim))
+    }
+}
+
+impl Part for Audits {
+    /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < TIMERS {
+            return None;
+        }
+        let (measured, written) = self.size;
+        let may_be_near = !self.is_near_limit(cx)
+            && written >= (threshold(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
+        let pause = if may_be_near {
+            Duration::ZERO
+        } else {
+            Duration::from_secs(self.state_bytes() / BYTES_PER_SECOND)
+        };
+        Some(self.began.map_or(cx.now, |began| began + pause.max(INTERVAL_MIN)))
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_some_and(|due| due <= cx.now) {
+            (self.began, self.is_wanted) = (Some(cx.now), false);
+            cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
+        }
+    }
+}

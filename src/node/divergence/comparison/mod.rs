@@ -1,0 +1,239 @@
+//! Detects state machines that have diverged.
+//!
+//! ```text
+//!   leader: mark ─► log ─► all nodes: hash of their answers since the last mark, and of a short state
+//!   leader: its own hashes ─► log ─► each node compares them with its own
+//! ```
+//!
+//! Equal logs produce equal states only if all nodes apply them identically. A binary that fixes a bug without a new
+//! [version](crate::state_machine::StateMachine::rules) violates that, and so does an `apply` that reads a clock.
+//! Nothing else would reveal it: each node continues with its own state, and reads depend on which node serves them.
+//!
+//! The leader appends a mark one second after a command, so an idle cluster writes nothing. The hashes are in the log,
+//! so a restarted node also checks the entries that it replays.
+//!
+//! # Which states are compared
+//!
+//! Commands wait while the state is encoded, so only a small state is hashed at each mark, and a large one at
+//! [audits](super::audits). The size of the commands does not predict
+//! the size of the state, so each node asks its [state machine](crate::StateMachine::is_larger_than). If the state machine
+//! does not know, the node uses the size that it last measured, at a mark or in a snapshot. It measures a slightly
+//! oversized state again after a few marks, and a much larger one only at the next snapshot.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::application::state_machine::Hashes;
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{ControlEntry, SESSIONS_END};
+use crate::node::context::Context;
+use crate::node::executor::calls::HashOptions;
+use crate::node::parts::Part;
+use crate::node::upgrades::versions::BinaryVersions;
+use crate::node::{Difference, Event};
+use crate::raft::{self, SoftState};
+
+/// Time between a command and the next mark.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Size up to which the state is compared, in bytes. A longer one would delay commands.
+const STATE_BYTES_MAX: usize = 256 * 1024;
+/// Multiple of that size up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
+const MEASURED_STATES_MAX: usize = 16;
+/// Number of marks that may cost as much as encoding one state of that size, on average.
+const MARKS_PER_STATE: usize = 4;
+/// Number of marks that wait for the leader's hashes.
+const MARKS_MAX: usize = 8;
+
+fn state_bytes_max() -> usize {
+    Knob::ComparedBytes.or(STATE_BYTES_MAX)
+}
+
+/// What this node has computed for comparisons.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Comparison {
+    /// Hash of all answers since the last mark; `None` if the node has not applied all of these commands.
+    pub(in crate::node) answers: Option<u64>,
+    /// Whether there may have been a command since the last mark.
+    is_due: bool,
+    /// Index of the last mark.
+    last: LogIndex,
+    /// Hashes at the last marks. Each with the index of the mark before it, and its own.
+    pub(in crate::node) marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
+    /// Index of the last mark at which the state was encoded, and its length in bytes.
+    measured: (LogIndex, usize),
+    /// Number of marks since then.
+    skipped: usize,
+    /// Time at which this leader appends the next mark.
+    marks_at: Option<Instant>,
+    /// First difference that this node has found.
+    pub(in crate::node) difference: Option<Difference>,
+}
+
+impl Comparison {
+    /// Adds the answer to the command at `index`.
+    pub(in crate::node) fn add(&mut self, index: LogIndex, answer: &[u8]) {
+        self.is_due = true;
+        if let Some(hash) = &mut self.answers {
+            *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
+        }
+    }
+
+    /// Plans the next comparison after a command, as the leader. A new leader does not know if the last one has made it.
+    pub(in crate::node) fn plan(&mut self, cx: &Context) {
+        if self.marks_at.is_none()
+            && self.is_due
+            && cx.leads()
+            && cx.metadata().feature_level() >= SESSIONS_END
+        {
+            self.marks_at = Some(cx.now + INTERVAL);
+        }
+    }
+
+    /// Notes that a timer may have changed the state.
+    pub(in crate::node) fn note_timer(&mut self, cx: &Context) {
+        self.is_due = true;
+        self.plan(cx);
+    }
+
+    /// Returns the conditions under which the state is encoded at the next mark.
+    pub(in crate::node) fn examination(&self, cx: &Context) -> HashOptions {
+        let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
+        HashOptions {
+            version: cx.cluster_state.version(),
+            bytes_max: state_bytes_max(),
+            if_small,
+            if_unknown,
+        }
+    }
+
+    /// Notes the length of the state at a mark, if it was encoded there.
+    pub(in crate::node) fn note_length(&mut self, mark: LogIndex, length: Option<usize>) {
+        self.skipped += 1;
+        if let Some(length) = length {
+            (self.measured, self.skipped) = ((mark, length), 0);
+        }
+    }
+
+    /// Decides whether the state may be small. The state machine says so, or does not know.
+    fn may_encode(&self, cx: &Context, is_said_small: bool) -> bool {
+        let (measured_at, measured) = self.measured;
+        let length =
+            match (is_said_small, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
+                (true, Some(_)) => return true,
+                (false, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
+                (_, None) => measured,
+            };
+        let most = state_bytes_max();
+        length
+            <= (most / MARKS_PER_STATE)
+                .saturating_mul(self.skipped + 1)
+                .clamp(most, most * MEASURED_STATES_MAX)
+    }
+
+    /// Notes the hashes at a mark. The leader puts its own into the log.
+    pub(in crate::node) fn note_hashes(
+        &mut self,
+        cx: &mut Context,
+        programs: &BinaryVersions,
+        mark: LogIndex,
+        hashes: Hashes,
+    ) {
+        self.marks.push_back((self.last, mark, hashes));
+        (self.last, self.answers, self.is_due) = (mark, Some(0), false);
+        if self.marks.len() > MARKS_MAX {
+            self.marks.pop_front();
+        }
+        publish(cx, programs, mark, hashes);
+    }
+
+    /// Compares the hashes of a leader with those of this node.
+    pub(in crate::node) fn compare_hashes(
+        &mut self,
+        cx: &mut Context,
+        programs: &BinaryVersions,
+        leader: NodeId,
+        supported: (u16, u16),
+        mark: LogIndex,
+        theirs: Hashes,
+    ) {
+        let mut marks = self.marks.iter();
+        let Some((before, _, ours)) = marks.find(|(_, index, _)| *index == mark).copied() else { return };
+        let differ = |ours: Option<u64>, theirs: Option<u64>| {
+            ours.zip(theirs).is_some_and(|(ours, theirs)| ours != theirs)
+        };
+        let answers = differ(ours.answers, theirs.answers);
+        if answers || differ(ours.state, theirs.state) {
+            self.report(cx, programs, (leader, supported), (answers.then_some(before), mark));
+        }
+    }
+
+    /// Reports that this node differs from a leader in a range of the log, unless it has reported a difference before.
+    pub(in crate::node) fn report(
+        &mut self,
+        cx: &mut Context,
+        programs: &BinaryVersions,
+        (leader, supported): (NodeId, (u16, u16)),
+        (after, until): (Option<LogIndex>, LogIndex),
+    ) {
+        if self.difference.is_some() {
+            return;
+        }
+        let difference = Difference {
+            node: cx.config.id,
+            supports: (*programs.own.versions().start(), *programs.own.versions().end()),
+            leader,
+            leader_supports: supported,
+            version: cx.cluster_state.version(),
+            after,
+            until,
+        };
+        self.difference = Some(difference.clone());
+        cx.event(Event::Diverged(difference));
+    }
+}
+
+/// Puts the hashes of this node at a mark or an audit into the log, if it leads.
+pub(in crate::node) fn publish(cx: &mut Context, programs: &BinaryVersions, mark: LogIndex, hashes: Hashes) {
+    if cx.leads() {
+        let versions = programs.own.versions();
+        let versions = (*versions.start(), *versions.end());
+        let note = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
+        cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
+    }
+}
+
+impl Part for Comparison {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.marks_at
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.marks_at.take_if(|due| *due <= cx.now).is_none() {
+            return;
+        }
+        let note = ControlEntry::Mark {
+            with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()),
+        };
+        cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
+    }
+
+    /// Continues the comparisons of a former leader, or leaves them to the next one.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        self.marks_at = None;
+        self.plan(cx);
+    }
+
+    /// Notes that a snapshot has replaced commands, whose answers this node does not know.
+    fn handle_restored(&mut self, _: &mut Context) {
+        (self.answers, self.is_due) = (None, true);
+    }
+}
+
+#[cfg(test)]
+mod tests;

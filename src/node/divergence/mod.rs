@@ -1,0 +1,4 @@
+//! Detects state machines that have diverged: `comparison` hashes answers and small states, and `audits` large states.
+
+pub(super) mod audits;
+pub(super) mod comparison;

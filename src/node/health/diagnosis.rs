@@ -1,0 +1,228 @@
+//! Diagnosis: turns symptoms that last into [`Problem`]s, and reports when each begins and ends.
+//!
+//! A node reviews its symptoms once per election timeout. A symptom becomes a problem when it has appeared in every review
+//! for some time, so that a restart or an election raises no alarm. Times are counted in reviews: a process that was paused
+//! has not observed anything meanwhile.
+//!
+//! A node sends only over connections that it has dialed, so a connection says nothing about the way back. The node
+//! therefore sends a [probe](super::readiness) to each connected peer that has been silent. All releases answer it.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::readiness::send_probe;
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::{Event, NotReady, Problem};
+use crate::raft::{Progress, SoftState};
+use crate::swim::State;
+
+/// Reviews without a message after which a peer is probed.
+const QUIET_REVIEWS: u32 = 3;
+/// Reviews after which a fault of a connection, or a lagging follower, is a problem.
+const PATIENCE_REVIEWS: u32 = 10;
+/// Reviews after which a node that is not ready has a problem.
+const UNREADY_REVIEWS: u32 = 60;
+/// Protocol periods after which gossip must have reached a connected node.
+const GOSSIP_PERIODS: u32 = 15;
+
+/// What a node has observed about its disk and its peers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Diagnosis {
+    reviews_at: Instant,
+    /// Durations of the last writes, the latest first.
+    writes: [Duration; 3],
+    peers: BTreeMap<NodeId, Symptoms>,
+    /// Reviews since the node was last ready.
+    unready: u32,
+    problems: Vec<Problem>,
+}
+
+/// Symptoms of one peer. The numbers are counts of consecutive reviews.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Symptoms {
+    is_heard: bool,
+    silent: u32,
+    connected: u32,
+    disconnected: u32,
+    /// The peer's gossip address, and the time since which it is known to gossip there without being heard.
+    unheard_at: Option<(SocketAddr, Instant)>,
+    /// A committed index that the follower lacks, and the reviews for which it has.
+    lacks: Option<(LogIndex, u32)>,
+}
+
+impl Diagnosis {
+    /// Returns the problems of the last review, except those with a node that was removed since.
+    pub(in crate::node) fn problems(&self, cx: &Context) -> Vec<Problem> {
+        self.problems
+            .iter()
+            .filter(|it| it.peer().is_none_or(|node| !cx.was_removed(node)))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the duration of the last write, or of the one in progress if that has taken longer.
+    pub(in crate::node) fn write_time(&self, cx: &Context) -> Duration {
+        self.writes[0].max(cx.write_time().unwrap_or_default())
+    }
+
+    /// Records that the write in flight has completed.
+    pub(in crate::node) fn note_written(&mut self, cx: &Context) {
+        self.writes.rotate_right(1);
+        self.writes[0] = cx.write_time().unwrap_or_default();
+    }
+
+    /// Records that a message of a peer has arrived.
+    pub(in crate::node) fn hear(&mut self, from: NodeId) {
+        if let Some(symptoms) = self.peers.get_mut(&from) {
+            symptoms.is_heard = true;
+        }
+    }
+
+    /// Records that a peer gossips at `address`, and does not consider this node alive.
+    pub(in crate::node) fn note_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
+        if cx.links.reached_at(from).is_some()
+            || cx.membership().is_some_and(|members| members.contains(from))
+        {
+            self.peers.entry(from).or_default().note_unheard(address, cx.now);
+        }
+    }
+
+    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+        self.reviews_at <= cx.now
+    }
+
+    /// Updates the problems, and reports the changes.
+    pub(in crate::node) fn review(&mut self, cx: &mut Context, ready: Result<(), NotReady>) {
+        self.reviews_at = cx.now + cx.election_timeout();
+        self.observe_peers(cx);
+        self.unready = if ready.is_ok() { 0 } else { self.unready.saturating_add(1) };
+        let mut found = Vec::from_iter(self.disk_problem(cx));
+        // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
+        if !cx.is_stalled() {
+            found.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
+            found.extend(ready.err().filter(|_| self.unready >= UNREADY_REVIEWS).map(Problem::NotReady));
+        }
+        let subjects = |all: &[Problem]| -> BTreeSet<_> { all.iter().map(subject).collect() };
+        let (before, after) = (subjects(&self.problems), subjects(&found));
+        for ended in self.problems.drain(..).filter(|problem| !after.contains(&subject(problem))) {
+            cx.event(Event::ProblemEnded(ended));
+        }
+        for new in found.iter().filter(|problem| !before.contains(&subject(problem))) {
+            cx.event(Event::Problem(new.clone()));
+        }
+        self.problems = found;
+    }
+
+    fn disk_problem(&self, cx: &Context) -> Option<Problem> {
+        if cx.is_stalled() {
+            return cx.write_time().map(Problem::DiskHung);
+        }
+        let fastest = self.writes.into_iter().min()?;
+        (fastest > cx.config.timing.election_timeout.start / 2).then_some(Problem::DiskSlow(fastest))
+    }
+
+    fn observe_peers(&mut self, cx: &mut Context) {
+        let reached = cx.links.reached();
+        let members = cx.membership().into_iter().flat_map(|members| members.members());
+        let mut peers: BTreeSet<NodeId> =
+            members.chain(cx.links.temporary()).chain(reached.iter().copied()).collect();
+        peers.retain(|node| *node != cx.config.id && !cx.was_removed(*node));
+        self.peers.retain(|node, _| peers.contains(node));
+        for node in peers {
+            let symptoms = self.peers.entry(node).or_default();
+            symptoms.observe(reached.contains(&node), cx.can_send());
+            match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
+                _ if symptoms.disconnected > 1 => symptoms.unheard_at = None,
+                Some(member) if member.state.is_live() => symptoms.unheard_at = None,
+                Some(member) if member.state == State::Dead => {
+                    symptoms.note_unheard(member.record.address, cx.now)
+                }
+                Some(_) | None => {}
+            }
+            if symptoms.connected > 0 && symptoms.silent >= QUIET_REVIEWS {
+                send_probe(cx, node);
+            }
+        }
+        let Some(raft) = cx.raft.as_ref().filter(|_| cx.leads()) else { return };
+        for Progress { node, matched, .. } in raft.progress() {
+            let Some(symptoms) = self.peers.get_mut(&node) else { continue };
+            let is_there = symptoms.connected > 0 && symptoms.silent <= QUIET_REVIEWS;
+            let earlier = symptoms.lacks.filter(|(index, _)| matched < *index);
+            let (index, reviews) = earlier.unwrap_or((raft.indexes().commit, 0));
+            symptoms.lacks = (is_there && matched < index).then_some((index, reviews.saturating_add(1)));
+        }
+    }
+}
+
+/// Returns what identifies a problem while its figures change.
+fn subject(problem: &Problem) -> (&'static str, Option<NodeId>) {
+    (problem.kind(), problem.peer())
+}
+
+impl Symptoms {
+    fn observe(&mut self, is_connected: bool, can_send: bool) {
+        let count = |reviews: u32, holds: bool| if holds { reviews.saturating_add(1) } else { 0 };
+        self.silent = count(self.silent, !core::mem::take(&mut self.is_heard));
+        self.connected = count(self.connected, is_connected && can_send);
+        self.disconnected = count(self.disconnected, !is_connected);
+    }
+
+    fn note_unheard(&mut self, address: SocketAddr, now: Instant) {
+        self.unheard_at = Some((address, self.unheard_at.map_or(now, |(_, since)| since)));
+    }
+
+    fn problems(&self, cx: &Context, node: NodeId) -> impl Iterator<Item = Problem> {
+        [self.connection_problem(cx, node), self.gossip_problem(cx, node), self.lag(cx, node)]
+            .into_iter()
+            .flatten()
+    }
+
+    fn connection_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
+        if self.connected.min(self.silent) >= PATIENCE_REVIEWS {
+            return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
+        }
+        let is_heard = self.silent < PATIENCE_REVIEWS;
+        let is_needed = is_heard || cx.membership().is_some_and(|members| members.contains(node));
+        if self.disconnected < PATIENCE_REVIEWS || !is_needed {
+            return None;
+        }
+        let address = cx.links.temporary_address(node).cloned().or_else(|| cx.address_of(node))?;
+        Some(Problem::Unreachable { node, reason: cx.links.describe(&address), address, is_heard })
+    }
+
+    fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
+        let ((address, since), gossip) = self.unheard_at.zip(cx.config.gossip.as_ref())?;
+        let has_lasted = self.connected >= PATIENCE_REVIEWS
+            && self.silent < PATIENCE_REVIEWS
+            && since + gossip.timing.period * GOSSIP_PERIODS <= cx.now;
+        has_lasted.then_some(Problem::GossipBlocked { node, address })
+    }
+
+    fn lag(&self, cx: &Context, node: NodeId) -> Option<Problem> {
+        self.lacks.filter(|(_, reviews)| *reviews >= PATIENCE_REVIEWS)?;
+        let raft = cx.raft.as_ref()?;
+        let matched = raft.progress().into_iter().find(|progress| progress.node == node)?.matched;
+        let entries = raft.indexes().commit.value().saturating_sub(matched.value());
+        Some(Problem::FollowerBehind { node, entries })
+    }
+}
+
+impl Part for Diagnosis {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        Some(self.reviews_at)
+    }
+
+    /// Does nothing: the review needs the readiness, so the node calls it after all parts have run.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// Forgets the lag of the followers, which only a leader knows.
+    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+        self.peers.values_mut().for_each(|symptoms| symptoms.lacks = None);
+    }
+}

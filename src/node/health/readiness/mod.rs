@@ -1,0 +1,222 @@
+//! Readiness: whether the cluster can rely on this node while an operator stops another one.
+//!
+//! # The problem
+//!
+//! A follower cannot tell from its own log that it is behind: a heartbeat carries only as much of the commit index as the
+//! follower has. A node that waits for a snapshot has applied everything that it knows to be committed.
+//!
+//! # The idea
+//!
+//! Every node *probes* its leader for the commit index periodically, and measures how long it needs to apply the log up to
+//! there. This is the test of Raft thesis §4.2.1 for a new member, from the other side.
+//!
+//! ```text
+//!   probe ─► leader: commit index ─► applied within 2 intervals? ─► caught up, until 6 intervals after the probe
+//! ```
+//!
+//! A result outlasts an election, so the failure of the leader does not make the other nodes unready. A node that has caught
+//! up has the current membership and metadata, and reads the other conditions from them.
+//!
+//! A probe is a [`Message::ReadIndex`], which leaders of all versions answer. Its number has the highest bit set, and holds
+//! the time of the probe. A leader of this version answers it without a read round, because no read depends on it.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::to_u64;
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::membership::changes::enrolling::has_replicas_for;
+use crate::node::parts::Part;
+use crate::node::{CallId, Message, NotReady};
+use crate::partition::metadata::{FenceReason, NodeState};
+use crate::raft::{Membership, SoftState};
+
+/// Bit in the number of a call that distinguishes a probe from a read.
+const PROBE: u64 = 1 << 63;
+/// Shortest interval between successful probes. It is the longest election timeout if that is longer.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Number of intervals within which a node must apply what was committed when it sent a probe.
+const LAG_INTERVALS: u32 = 2;
+/// Number of intervals for which a successful probe counts.
+const VALID_INTERVALS: u32 = 6;
+
+/// The probes of this node.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Readiness {
+    /// Time of the next probe.
+    probes_at: Instant,
+    /// Commit index of the leader that this node has not applied yet, and the time of its probe.
+    target: Option<(LogIndex, Instant)>,
+    /// Time of the last probe whose index this node applied in time.
+    caught_up: Option<Instant>,
+}
+
+/// Checks whether a request for a read index is a probe.
+pub(in crate::node) fn is_probe(call: CallId) -> bool {
+    call.number & PROBE != 0
+}
+
+/// Sends a probe. Only the answer of the leader has an index.
+pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
+    cx.send_to(to, Message::ReadIndex(cx.call_id(PROBE | micros(cx.now))));
+}
+
+/// Answers the probe of another node.
+pub(in crate::node) fn answer_probe(cx: &mut Context, from: NodeId, call: CallId) {
+    let index = commit_index(cx);
+    cx.send_to(from, Message::ReadIndexAt { call, index });
+}
+
+impl Readiness {
+    /// Handles the leader's answer to a probe.
+    pub(in crate::node) fn handle_answer(&mut self, cx: &Context, call: CallId, index: Option<LogIndex>) {
+        let probed = Instant::ORIGIN + Duration::from_micros((call.number & !PROBE).min(micros(cx.now)));
+        self.set_target(cx, index, probed);
+    }
+
+    fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed: Instant) {
+        // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
+        let is_pending = self.target.is_some_and(|(_, earlier)| cx.now < earlier + lag_max(cx));
+        if let Some(index) = index.filter(|_| !is_pending) {
+            self.target = Some((index, probed));
+            self.probes_at = (probed + lag_max(cx)).max(self.probes_at);
+            self.note_applied(cx);
+        }
+    }
+
+    /// Completes the probe whose index the node has applied.
+    pub(in crate::node) fn note_applied(&mut self, cx: &Context) {
+        let Some((_, probed)) = self.target.take_if(|(index, _)| *index <= cx.applied) else { return };
+        if cx.now <= probed + lag_max(cx) {
+            self.caught_up = self.caught_up.max(Some(probed));
+        }
+        self.probes_at = (probed + interval(cx)).max(cx.now);
+    }
+
+    /// Checks that a node which has not halted is ready.
+    pub(in crate::node) fn check(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+        let membership = cx.membership().ok_or(NotReady::NoCluster)?;
+        self.check_caught_up(cx)?;
+        let own = cx.config.id;
+        let predecessors = || cx.cluster_state.enrollment().predecessors(own);
+        if let Some(former) = predecessors().find(|former| membership.is_voter(*former)) {
+            return Err(NotReady::PredecessorVotes(former));
+        }
+        if !membership.contains(own) {
+            return Err(NotReady::NoCluster);
+        }
+        if cx.listing().votes && !membership.is_voter(own) {
+            return Err(NotReady::AwaitsPromotion);
+        }
+        if cx.config.partitioning.is_none() {
+            return Ok(());
+        }
+        check_replicas(cx, lacks_room)?;
+        match predecessors().chain(inherited(cx)).find(|former| has_replicas_for(cx, *former, own)) {
+            Some(former) => Err(stuck(cx, lacks_room).unwrap_or(NotReady::TakingOver(former))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
+        if self.caught_up.is_some_and(|probed| cx.now < probed + interval(cx) * VALID_INTERVALS) {
+            return Ok(());
+        }
+        cx.leader().ok_or(NotReady::NoLeader)?;
+        let behind = |(index, _): (LogIndex, _)| index.value().saturating_sub(cx.applied.value());
+        Err(self.target.map(behind).map_or(NotReady::Unconfirmed, NotReady::Behind))
+    }
+}
+
+impl Part for Readiness {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        cx.leader().map(|_| self.probes_at)
+    }
+
+    /// Sends a probe, and repeats it with each heartbeat interval until it is answered.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let Some(leader) = cx.leader().filter(|_| self.probes_at <= cx.now) else { return };
+        self.probes_at = cx.now + cx.config.timing.heartbeat_interval;
+        if leader == cx.config.id {
+            self.set_target(cx, commit_index(cx), cx.now);
+        } else {
+            send_probe(cx, leader);
+        }
+    }
+
+    /// Probes a new leader soon. It can answer when it has committed its first entry.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        self.probes_at = cx.now + cx.config.timing.heartbeat_interval;
+    }
+}
+
+/// Checks that this node is in sync for its partitions that have a leader.
+fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+    let (own, metadata) = (cx.config.id, cx.metadata());
+    // Until this process has registered, the ISRs describe the previous one.
+    let is_registered = metadata.node(own).is_some_and(|record| record.boot == cx.boot);
+    if !is_registered && metadata.partitions_of(own).next().is_some() {
+        return Err(NotReady::Unregistered);
+    }
+    let is_fenced = metadata.node(own).is_some_and(|record| record.state == NodeState::Fenced);
+    match metadata.lagging_count(own) {
+        // Its partitions have no leader, and may be waiting for this very node.
+        0 if is_fenced && metadata.partitions_of(own).next().is_some() => {
+            Err(stuck(cx, lacks_room).unwrap_or(NotReady::AwaitsUnfencing))
+        }
+        0 => Ok(()),
+        count => {
+            let count = to_u64(count);
+            Err(stuck(cx, lacks_room).unwrap_or(NotReady::OutOfSync(count)))
+        }
+    }
+}
+
+/// Iterates over the removed members that the metadata still has, if this node has the highest ID of those that take replicas.
+///
+/// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
+/// replicas are missing, and the others remain available to a load balancer.
+fn inherited(cx: &Context) -> impl Iterator<Item = NodeId> {
+    let own = cx.config.id;
+    let nodes = || cx.metadata().nodes();
+    let is_newest = |membership: &&Membership| {
+        let mut takers = nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
+        takers.all(|(node, _)| node <= own)
+            && cx.metadata().node(own).is_none_or(|record| !record.is_draining)
+    };
+    let removed = cx.membership().filter(is_newest).map(Membership::removed);
+    nodes().map(|(node, _)| node).filter(move |node| removed.is_some_and(|removed| removed.contains(node)))
+}
+
+/// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
+fn stuck(cx: &Context, lacks_room: bool) -> Option<NotReady> {
+    let record = cx.metadata().node(cx.config.id);
+    let is_fenced = record.is_some_and(|record| {
+        record.state == NodeState::Fenced
+            && matches!(record.reason, FenceReason::Operator | FenceReason::Disk)
+    });
+    lacks_room.then_some(NotReady::DiskFull).or(is_fenced.then_some(NotReady::Fenced))
+}
+
+/// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).
+fn commit_index(cx: &Context) -> Option<LogIndex> {
+    cx.raft.as_ref().filter(|raft| raft.has_committed_in_its_term()).map(|raft| raft.indexes().commit)
+}
+
+fn interval(cx: &Context) -> Duration {
+    cx.election_timeout().max(INTERVAL_MIN)
+}
+
+fn lag_max(cx: &Context) -> Duration {
+    interval(cx) * LAG_INTERVALS
+}
+
+fn micros(time: Instant) -> u64 {
+    time.as_nanos() / 1000
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,3 @@
+//! The methods through which a driver reaches a node.
+
+mod inspect;

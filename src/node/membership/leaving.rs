@@ -1,0 +1,124 @@
+//! Graceful shutdown: a node transfers its responsibilities before it stops, so that no caller or member waits for it.
+//!
+//! First, other replicas become the leaders of its partitions, and the node leaves the gossip group. It then stops
+//! accepting commands, replies to those that it has accepted, and transfers Raft leadership. As a result, no command
+//! has an unknown outcome, and the cluster does not spend an election timeout without a leader.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::MemberTracker;
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::partitions::heartbeat::has_left_partitions;
+use crate::node::parts::Part;
+use crate::node::requests::proposals::Proposals;
+use crate::raft;
+
+/// Timeout after which the shutdown continues although the node still leads partitions.
+const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which the node transfers the leadership although it has not answered all commands.
+const COMMANDS_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Progress of a node that is about to stop.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Leaving {
+    /// Time at which the node began to leave.
+    pub(in crate::node) since: Option<Instant>,
+    /// Time at which it stopped accepting commands.
+    closed: Option<Instant>,
+}
+
+impl Leaving {
+    /// Returns whether the node accepts no more commands.
+    pub(in crate::node) fn is_closed(self) -> bool {
+        self.closed.is_some()
+    }
+
+    /// Takes the next step, if the node leaves.
+    pub(in crate::node) fn advance(
+        &mut self,
+        cx: &mut Context,
+        proposals: &Proposals,
+        tracker: &MemberTracker,
+    ) {
+        let Some(since) = self.since else { return };
+        if !has_left_partitions(cx) && cx.now < since + PARTITIONS_TIMEOUT {
+            return;
+        }
+        let closed = *self.closed.get_or_insert(cx.now);
+        let has_answered = proposals.under_way() == 0 || cx.now >= closed + COMMANDS_TIMEOUT;
+        if has_answered
+            && cx.leads()
+            && let Some(successor) = tracker.successor(cx, None)
+        {
+            cx.handle_raft(raft::Input::HandOver(successor));
+        }
+    }
+}
+
+impl Part for Leaving {
+    /// Returns when the next timeout ends.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let timeout = match self.closed {
+            Some(closed) => closed + COMMANDS_TIMEOUT,
+            None => self.since? + PARTITIONS_TIMEOUT,
+        };
+        Some(timeout).filter(|timeout| *timeout > cx.now)
+    }
+
+    /// The next step depends on other parts, so the node asks for it after each input and timeout.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// Begins to leave, because the node is about to stop.
+    fn handle_leave(&mut self, cx: &mut Context) {
+        self.since.get_or_insert(cx.now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::KeyValue;
+    use crate::cluster_state::session::Proposal;
+    use crate::node::tests::cluster::Cluster;
+    use crate::node::{Caller, Input, Rejection, Reply, Request};
+
+    #[test]
+    fn graceful_shutdown_transfers_leadership_before_election_timeout() {
+        let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default(), KeyValue::default()]);
+        let leader = cluster.leader();
+        assert!(!cluster.nodes[&leader].has_left());
+        cluster.input(leader, Input::Leave);
+        cluster.pass(Duration::from_millis(100));
+        assert!(cluster.nodes[&leader].has_left());
+        assert_ne!(cluster.leader(), leader);
+        let command = || Request::Propose(Proposal::Command("command".into()));
+        let reply = cluster.ask(leader, Caller::Client, command());
+        assert!(matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. })), "{reply:?}");
+    }
+
+    #[test]
+    fn follower_does_not_redirect_to_a_stopped_leader() {
+        let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default(), KeyValue::default()]);
+        let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
+        let follower = leader % 3 + 1;
+        let reply = cluster.ask(follower, Caller::Client, command.clone());
+        assert!(matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. })), "{reply:?}");
+        cluster.stop(leader);
+        let reply = cluster.ask(follower, Caller::Client, command);
+        assert_eq!(reply, Reply::Rejected(Rejection::NotLeader { leader: None, address: None }));
+    }
+
+    #[test]
+    fn last_live_member_does_not_wait_for_a_successor() {
+        let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default()]);
+        let leader = cluster.leader();
+        cluster.stop(3 - leader);
+        cluster.pass(Duration::from_secs(3));
+        cluster.input(leader, Input::Leave);
+        cluster.pass(Duration::from_millis(10));
+        assert!(cluster.nodes[&leader].has_left());
+    }
+}

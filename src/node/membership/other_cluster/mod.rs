@@ -1,0 +1,422 @@
+//! Detects split brain between two clusters of the same name and CA, and decides which one accepts writes.
+//!
+//! # The problem
+//!
+//! Nodes trust every certificate from their CA, and trust what a peer says about the log. That is safe only within one
+//! cluster, because another cluster can have a different entry at the same index and term. A second cluster arises when
+//! a node is started without peers by mistake, or when it loses its disk and bootstraps a new cluster while no member
+//! is reachable. Each cluster then acknowledges writes that the other does not have.
+//!
+//! # Detection
+//!
+//! 1. *Different founding nodes.* A member greets each node that it connects to, and both name the founding nodes of
+//!    their clusters, which never change.
+//! 2. *The same founding nodes, but an unknown leader.* A leader that has committed an entry in its term knows every
+//!    member that the cluster has ever had. Any other node that keeps acting as a leader leads another cluster. A
+//!    deposed leader briefly looks the same, so the *trial* lasts a few election timeouts, by which time a deposed
+//!    leader would have noticed the loss of its quorum. Writes are rejected as busy meanwhile: they could either not
+//!    commit, or would commit in the wrong cluster.
+//!
+//! # Resolution
+//!
+//! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
+//! The younger cluster accepts no request that changes it, until its nodes are restarted or the nodes of the other cluster
+//! join it. Silence of the other cluster does not end that. The leader passes its verdict on to its followers, which may lead
+//! partitions. The verdict is not stored, so a restarted node reaches it again
+//! when it hears the other leader.
+//!
+//! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
+//! founding nodes break a tie. In the second case, it is the one whose leader does not know the other leader, because
+//! the other cluster remembers a member of this one from before.
+//!
+//! Leaders exchange their cluster times in an unsolicited response that holds a timestamped entry. Earlier releases
+//! drop such a response, whereas they would close the connection on a message of an unknown type.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::cluster_state::session::{ClusterTime, ControlEntry, seal_listing, time_in};
+use crate::formation::{FormationState, Refusal, VoterSet};
+use crate::node::compat::exchange::Direction;
+use crate::node::compat::{self, NodeRequest};
+use crate::node::context::{Context, UNCLAIMED};
+use crate::node::parts::Part;
+use crate::node::{Event, Message, Notice, Rejection, Reply, Request};
+use crate::raft::{self, Body, Content, Entry, Position, SoftState};
+
+/// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
+const TRIAL_FACTOR: u32 = 4;
+/// Time for which a notice about two clusters counts. Its sender repeats it within half of that.
+const MEMORY: Duration = Duration::from_secs(10);
+/// Difference up to which two cluster times count as equal, because a message takes a while.
+const EQUAL_TIMES: Duration = Duration::from_secs(1);
+/// Maximum number of nodes of other clusters that are remembered. Further ones are ignored.
+const NODES_MAX: usize = 64;
+
+/// Nodes of other clusters that this node has met.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct OtherClusters {
+    met: BTreeMap<NodeId, ForeignNode>,
+    /// Leaders that this node has heard within the last election timeout, and does not know.
+    unknown_leaders: BTreeMap<NodeId, Trial>,
+    /// Node of an older cluster with other founders, as this node's leader has reported it, and the time until which that counts.
+    reported: Option<(NodeId, Instant)>,
+    /// Earliest time at which this leader repeats such a report.
+    reports_at: Instant,
+}
+
+/// The messages of an unknown leader.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Trial {
+    /// Time from which its next message leads to a verdict, or to a repetition of the verdict.
+    ends_at: Instant,
+    /// Time of its last message.
+    heard: Instant,
+}
+
+impl Trial {
+    /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
+    fn is_running(&self, cx: &Context) -> bool {
+        cx.now < self.heard + cx.election_timeout()
+    }
+}
+
+/// Node of another cluster, and what is known of that cluster.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+enum ForeignNode {
+    /// The cluster has other founders. If its leader has reported for how long the cluster has had a leader, that
+    /// time and the time of the report.
+    OtherFounders(VoterSet, Option<(ClusterTime, Instant)>),
+    /// The cluster has the same founders, and is the older one.
+    Older,
+    /// The cluster has the same founders, and is the younger one. This expires, because the node has the ID of a member.
+    Younger { until: Instant },
+}
+
+/// Checks that only members send each other such a message.
+pub(in crate::node) fn is_between_members(message: &Message) -> bool {
+    match message {
+        Message::Raft(_)
+        | Message::Transfer(_)
+        | Message::Records(_)
+        | Message::Beat(_)
+        | Message::Alterations(_)
+        | Message::Forward { .. }
+        | Message::Forwards { .. }
+        | Message::ReadIndex(_)
+        | Message::ReadIndexAt { .. } => true,
+        Message::Formation(_)
+        | Message::Announce { .. }
+        | Message::Notice { .. }
+        | Message::Meet { .. }
+        | Message::Dismissed { .. }
+        | Message::Forwarded { .. } => false,
+    }
+}
+
+/// Checks whether a request changes the cluster. Proposals do not count, because their leader checks them.
+fn is_change(request: &Request) -> bool {
+    match request {
+        Request::AddMember { .. } | Request::ChangeMembers(_) => true,
+        Request::Ask { .. } | Request::QueryStale { .. } => {
+            let deletes = || request.exchange().is_some_and(|exchange| exchange.deletions().next().is_some());
+            let changes_access = matches!(
+                NodeRequest::of(request).flatten(),
+                Some(
+                    NodeRequest::ChangePolicy(_)
+                        | NodeRequest::Enroll(
+                            EnrollmentRequest::Change(_)
+                                | EnrollmentRequest::Admit(_)
+                                | EnrollmentRequest::AdmitProved(..)
+                        )
+                )
+            );
+            changes_access || request.direction() == Some(Direction::Write) || deletes()
+        }
+        Request::Propose(_)
+        | Request::Query { .. }
+        | Request::Status
+        | Request::Entries { .. }
+        | Request::Members
+        | Request::HandOver { .. }
+        | Request::Record
+        | Request::Metadata
+        | Request::FollowMetadata { .. }
+        | Request::Explain { .. } => false,
+    }
+}
+
+impl OtherClusters {
+    fn has_met(&self, node: NodeId, now: Instant) -> bool {
+        match self.met.get(&node) {
+            Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
+            Some(ForeignNode::Younger { until }) => now < *until,
+            None => false,
+        }
+    }
+
+    fn is_of_older_cluster(&self, node: NodeId) -> bool {
+        matches!(self.met.get(&node), Some(ForeignNode::Older))
+    }
+
+    /// Compares the founding nodes of a peer's cluster with those of this one.
+    pub(in crate::node) fn compare_founders(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        standing: &FormationState,
+    ) {
+        let Some(ours) = cx.formation.standing().cluster() else { return };
+        match standing.cluster() {
+            Some(theirs) if theirs != ours => {
+                if !self.has_met(from, cx.now) {
+                    self.note_stranger(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
+                }
+                tell_time(cx, from);
+                report_to_leader(cx, from);
+            }
+            // The rest of the older cluster may still run although this node of it was reset.
+            _ if self.is_of_older_cluster(from) => {}
+            Some(_) if matches!(self.met.get(&from), Some(ForeignNode::Younger { .. })) => {}
+            Some(_) | None => _ = self.met.remove(&from),
+        }
+    }
+
+    /// Checks whether a message between members comes from another cluster, or may do so.
+    pub(in crate::node) fn is_from_other_cluster(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        message: &Message,
+    ) -> bool {
+        if !is_between_members(message) {
+            return false;
+        }
+        if self.is_of_older_cluster(from) {
+            // The trial continues, and so repeats the verdict.
+            self.is_unknown_to_all(cx, from, message);
+            return true;
+        }
+        self.has_met(from, cx.now) || self.is_unknown_to_all(cx, from, message)
+    }
+
+    /// Checks whether the sender acts as a member of this cluster but has never been one.
+    ///
+    /// Only a leader and the only member of a cluster can know that: any other node may be behind.
+    fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &Message) -> bool {
+        let (Some(raft), Message::Raft(message)) = (&cx.raft, message) else { return false };
+        let (own, membership) = (cx.config.id, raft.membership());
+        if membership.has_known(from) {
+            return false;
+        }
+        let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
+        let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
+        if knows_all && is_leader && message.to == own && raft::is_well_formed(message) {
+            self.try_unknown_leader(cx, from);
+        }
+        knows_all
+    }
+
+    fn try_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
+        self.unknown_leaders.retain(|_, trial| trial.is_running(cx));
+        if self.unknown_leaders.len() >= NODES_MAX && !self.unknown_leaders.contains_key(&from) {
+            return;
+        }
+        let new = Trial { ends_at: cx.now + cx.election_timeout() * TRIAL_FACTOR, heard: cx.now };
+        let trial = self.unknown_leaders.entry(from).or_insert(new);
+        trial.heard = cx.now;
+        if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
+            // The rest of the log may add the sender as a member.
+            *trial = new;
+        } else if trial.ends_at <= cx.now {
+            trial.ends_at = cx.now + MEMORY / 2;
+            self.note_stranger(cx, from, ForeignNode::Older);
+            announce_verdict(cx, from);
+        }
+    }
+
+    /// Handles the verdict of this node's leader. A follower acknowledges records itself, and may become the leader.
+    pub(in crate::node) fn hear_verdict(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        older: NodeId,
+        is_final: bool,
+    ) {
+        if cx.leader() != Some(from) {
+            return;
+        }
+        if !is_final {
+            self.reported = Some((older, cx.now + MEMORY));
+        } else if cx.membership().is_some_and(|members| !members.has_known(older)) {
+            self.note_stranger(cx, older, ForeignNode::Older);
+        }
+    }
+
+    /// Returns a node of a cluster with other founders that is older. Only a leader can compare the ages.
+    fn older_of_other_founders(&self, cx: &Context) -> Option<NodeId> {
+        let has_other_founders = |stranger: &ForeignNode| matches!(stranger, ForeignNode::OtherFounders(..));
+        let mut met = self.met.iter().filter(|(_, stranger)| has_other_founders(stranger));
+        met.find(|(_, stranger)| is_older(cx, stranger) == Some(true)).map(|(node, _)| *node)
+    }
+
+    /// Handles the notice of a leader that this member belongs to another cluster.
+    ///
+    /// That leader knows better than this node: it has committed an entry in its term.
+    pub(in crate::node) fn note_refused_member(&mut self, cx: &mut Context, from: NodeId) {
+        if cx.formation.standing().cluster().is_some() && !self.is_of_older_cluster(from) {
+            self.note_stranger(cx, from, ForeignNode::Younger { until: cx.now + MEMORY });
+        }
+    }
+
+    fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: ForeignNode) {
+        if self.met.len() >= NODES_MAX && !self.met.contains_key(&from) {
+            return;
+        }
+        let before = self.two_clusters(cx);
+        self.met.insert(from, stranger);
+        let after = self.two_clusters(cx);
+        if let Some(refusal) = after.filter(|refusal| Some(refusal) != before.as_ref()) {
+            cx.event(Event::FormationRefused(refusal));
+        }
+    }
+
+    /// Records for how long another cluster has had a leader, as reported by that leader.
+    pub(in crate::node) fn hear_time(&mut self, cx: &mut Context, from: NodeId, reply: &Reply) {
+        let Reply::Entries(entries) = reply else { return };
+        let time = entries.first().and_then(|entry| time_in(entry.command()?));
+        if let (Some(time), Some(ForeignNode::OtherFounders(founders, _))) = (time, self.met.get(&from)) {
+            let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
+            self.note_stranger(cx, from, stranger);
+        }
+    }
+
+    /// Returns the message for operators about another cluster, if there is one.
+    pub(in crate::node) fn two_clusters(&self, cx: &Context) -> Option<Refusal> {
+        let ours = cx.formation.standing().cluster()?;
+        let met = self.met.iter().filter(|(node, _)| self.has_met(**node, cx.now));
+        let all = met.map(|(peer, stranger)| {
+            let theirs = match stranger {
+                ForeignNode::OtherFounders(founders, _) => founders.clone(),
+                ForeignNode::Older | ForeignNode::Younger { .. } => ours.clone(),
+            };
+            let is_older = is_older(cx, stranger);
+            (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
+        });
+        // If there are several, report the older one.
+        all.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
+    }
+
+    /// Checks that this cluster accepts writes: it does not while it knows of an older one, or has a leader on trial.
+    pub(in crate::node) fn check_gives_way(&self, cx: &Context) -> Result<(), Rejection> {
+        let met = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true));
+        let reported = self.reported.filter(|(_, until)| cx.now < *until);
+        if let Some(member) = met.map(|(node, _)| *node).or(reported.map(|(node, _)| node)) {
+            return Err(Rejection::YoungerCluster { member });
+        }
+        let is_on_trial = cx.leads() && self.unknown_leaders.values().any(|trial| trial.is_running(cx));
+        if is_on_trial { Err(Rejection::Busy) } else { Ok(()) }
+    }
+
+    /// Checks the same for a request, unless it is a proposal or changes nothing.
+    pub(in crate::node) fn check_request(&self, cx: &Context, request: &Request) -> Result<(), Rejection> {
+        self.check_gives_way(cx).or_else(|rejection| if is_change(request) { Err(rejection) } else { Ok(()) })
+    }
+}
+
+impl Part for OtherClusters {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        self.older_of_other_founders(cx).map(|_| self.reports_at.max(cx.now))
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.reports_at <= cx.now) {
+            self.reports_at = cx.now + cx.election_timeout().min(MEMORY / 2);
+            tell_members(cx, &ControlEntry::OlderCluster { node, is_final: false });
+        }
+    }
+
+    /// Forgets the nodes that have become members. One with other founders counts until its greeting says otherwise.
+    fn handle_membership(&mut self, cx: &mut Context) {
+        let Some(members) = cx.membership() else { return };
+        self.unknown_leaders.retain(|node, _| !members.has_known(*node));
+        self.met
+            .retain(|node, stranger| !(members.has_known(*node) && matches!(stranger, ForeignNode::Older)));
+    }
+
+    /// Repeats the exchange with other clusters after a change of leader.
+    ///
+    /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        for trial in self.unknown_leaders.values_mut() {
+            trial.ends_at = cx.now + cx.election_timeout() * TRIAL_FACTOR;
+        }
+        let met: Vec<NodeId> = self.met.keys().copied().collect();
+        for node in met {
+            tell_time(cx, node);
+            report_to_leader(cx, node);
+        }
+    }
+}
+
+/// Tells the leader of an older cluster, and the members of this one, that this cluster yields to it.
+fn announce_verdict(cx: &mut Context, older: NodeId) {
+    let own = cx.config.id;
+    cx.links.extend_temporary_peer(older, cx.now);
+    let reason = "this node leads another cluster of the same name".to_owned();
+    let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
+    cx.send_to(older, Message::Notice { to: older, token: UNCLAIMED, notice });
+    tell_members(cx, &ControlEntry::OlderCluster { node: older, is_final: true });
+}
+
+fn tell_members(cx: &mut Context, verdict: &ControlEntry) {
+    let members = cx.membership().into_iter().flat_map(raft::Membership::members);
+    for member in members.filter(|member| *member != cx.config.id).collect::<Vec<NodeId>>() {
+        cx.send_to(member, compat::message(cx.call_id(0), [verdict.clone()]));
+    }
+}
+
+/// Sends the address of a node of another cluster to the leader.
+///
+/// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
+fn report_to_leader(cx: &mut Context, stranger: NodeId) {
+    let leader = cx.leader();
+    if let (Some(to), Some(address)) = (leader, cx.links.reached_at(stranger).cloned())
+        && to != cx.config.id
+    {
+        cx.tell_address(to, stranger, address);
+    }
+}
+
+/// Sends a node the time for which this cluster has had a leader.
+fn tell_time(cx: &mut Context, to: NodeId) {
+    if let (true, Some(standing)) = (cx.leads(), cx.standing()) {
+        let command = seal_listing(cx.cluster_time(), cx.config.id, cx.listing());
+        let at = Position { index: cx.applied, term: standing.term };
+        let reply = Box::new(Reply::Entries(vec![Entry { at, content: Content::Command(command) }]));
+        cx.send_to(to, Message::Forwarded { call: cx.call_id(0), reply });
+    }
+}
+
+/// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
+fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
+    match stranger {
+        ForeignNode::Older => Some(true),
+        ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
+        ForeignNode::OtherFounders(founders, time) => {
+            let (time, heard) = (*time).filter(|_| cx.leads())?;
+            let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());
+            let are_equal = theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES);
+            let ours_founders = cx.formation.standing().cluster()?;
+            Some(if are_equal { founders < ours_founders } else { theirs > ours })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! Images: checkpoints of a node's in-memory state, excluding the state machine.
+//!
+//! A [flight recording](crate::flight) begins with an image, and the simulator uses images to copy nodes. A node that
+//! is restored from an image must respond to every later input exactly as the original does. The simulator checks this
+//! invariant repeatedly for every node while it injects faults.
+//!
+//! An image shares snapshots, queues and messages with the node, so it is cheap to take but not to serialize.
+
+use serde::{Deserialize, Serialize};
+
+use super::state::State;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::node::Node;
+use crate::node::context::Context;
+use crate::node::executor::host::Host;
+use crate::raft;
+
+/// A checkpoint of a [`Node`]'s in-memory state, excluding its state machine.
+///
+/// A [flight recording](crate::flight) begins with an image.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[doc(alias = "Checkpoint")]
+pub struct Image {
+    cx: Context<raft::Image, ()>,
+    state: State,
+}
+
+impl<S> Node<S> {
+    /// Takes an image of the node.
+    ///
+    /// Returns `None` if the node has not been drained, if the driver has not yet taken the job that
+    /// [`Output::BuildSnapshot`](crate::node::Output::BuildSnapshot) announced, or if the node has halted.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn image(&self) -> Option<Image> {
+        if !self.cx.outputs.is_empty() || self.cx.jobs.has_waiting() || self.halted.is_some() {
+            return None;
+        }
+        Image::of(&self.cx, &self.state)
+    }
+}
+
+impl Image {
+    /// Not generic, so that the code that clones the parts is compiled only once.
+    fn of(cx: &Context, state: &State) -> Option<Image> {
+        let raft = match &cx.raft {
+            Some(raft) => Some(raft.image()?),
+            None => None,
+        };
+        Some(Image { cx: cx.copy_with(raft), state: state.clone() })
+    }
+
+    /// Restores the node from the image.
+    ///
+    /// `state_machine` must be in the same state as the original node's state machine was when the image was taken.
+    ///
+    /// # Panics
+    ///
+    /// May panic if the image was deserialized from bytes that no node produced.
+    #[must_use]
+    pub fn restore<S>(self, state_machine: S) -> Node<S> {
+        let (cx, state) = self.into_parts();
+        Node { cx, state, host: Host::new(state_machine), halted: None }
+    }
+
+    fn into_parts(self) -> (Context, State) {
+        let Image { mut cx, state } = self;
+        let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
+        (cx.copy_with(raft), state)
+    }
+
+    /// Returns the ID of the node.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.cx.config.id
+    }
+
+    /// Returns the time at which the image was taken, on the node's clock.
+    #[must_use]
+    pub fn taken_at(&self) -> Instant {
+        self.cx.now
+    }
+}

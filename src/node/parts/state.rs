@@ -1,0 +1,115 @@
+//! The parts of a node, and the single list through which they all receive events and timeouts.
+
+use serde::{Deserialize, Serialize};
+
+use super::Part;
+use crate::application::state_machine::Rules;
+use crate::base::time::Instant;
+use crate::node::Config;
+use crate::node::backup::exports::Exports;
+use crate::node::context::Context;
+use crate::node::divergence::audits::Audits;
+use crate::node::divergence::comparison::Comparison;
+use crate::node::executor::Executor;
+use crate::node::health::diagnosis::Diagnosis;
+use crate::node::health::readiness::Readiness;
+use crate::node::membership::changes::MemberTracker;
+use crate::node::membership::gossip::GossipState;
+use crate::node::membership::join::JoinState;
+use crate::node::membership::leaving::Leaving;
+use crate::node::membership::other_cluster::OtherClusters;
+use crate::node::partitions::controller::Control;
+use crate::node::partitions::heartbeat::HeartbeatTimer;
+use crate::node::partitions::repair::Repair;
+use crate::node::partitions::replicas::ReplicaHost;
+use crate::node::requests::forward::Forwards;
+use crate::node::requests::metadata_cache::MetadataCache;
+use crate::node::requests::metadata_watch::MetadataWatchers;
+use crate::node::requests::proposals::Proposals;
+use crate::node::requests::reads::Reads;
+use crate::node::snapshots::Snapshots;
+use crate::node::snapshots::state_transfer::Fetch;
+use crate::node::snapshots::transfer::Transfers;
+use crate::node::time::keeper::TimeKeeper;
+use crate::node::time::lease_timer::LeaseTimer;
+use crate::node::upgrades::features::Registrations;
+use crate::node::upgrades::versions::BinaryVersions;
+use crate::partition::log::Logs;
+use crate::raft::Entry;
+
+/// State of all parts.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct State {
+    pub(in crate::node) time_keeper: TimeKeeper,
+    pub(in crate::node) proposals: Proposals,
+    pub(in crate::node) reads: Reads,
+    pub(in crate::node) forwards: Forwards,
+    pub(in crate::node) transfers: Transfers,
+    pub(in crate::node) join: JoinState,
+    pub(in crate::node) other_clusters: OtherClusters,
+    pub(in crate::node) tracker: MemberTracker,
+    pub(in crate::node) gossiping: GossipState,
+    pub(in crate::node) heartbeat: HeartbeatTimer,
+    pub(in crate::node) control: Control,
+    pub(in crate::node) watchers: MetadataWatchers,
+    pub(in crate::node) lease_timer: LeaseTimer,
+    pub(in crate::node) registrations: Registrations,
+    pub(in crate::node) programs: BinaryVersions,
+    pub(in crate::node) comparison: Comparison,
+    pub(in crate::node) audits: Audits,
+    pub(in crate::node) executor: Executor,
+    pub(in crate::node) snapshots: Snapshots,
+    pub(in crate::node) fetch: Fetch,
+    pub(in crate::node) exports: Exports,
+    pub(in crate::node) replica_host: ReplicaHost,
+    pub(in crate::node) repair: Repair,
+    pub(in crate::node) metadata_cache: MetadataCache,
+    pub(in crate::node) readiness: Readiness,
+    pub(in crate::node) diagnosis: Diagnosis,
+    pub(in crate::node) leaving: Leaving,
+}
+
+/// Evaluates an expression for each part of a state, in this order. It does not compile if a field of [`State`] is missing.
+macro_rules! for_each_part {
+    ($part:ident in $state:expr => $body:expr) => {
+        for_each_part!($part in $state => $body;
+            time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
+            control watchers lease_timer registrations programs comparison audits executor snapshots fetch exports
+            replica_host repair metadata_cache readiness diagnosis leaving)
+    };
+    ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
+        let State { $($field),* } = $state;
+        [$({ let $part = $field; $body }),*]
+    }};
+}
+
+impl State {
+    /// Starts the parts with what an earlier process has left on the disk.
+    pub(in crate::node) fn start(
+        config: &Config,
+        logs: &Logs<()>,
+        entries: &[Entry],
+        rules: Rules,
+        now: Instant,
+    ) -> State {
+        State {
+            time_keeper: TimeKeeper::start(now),
+            lease_timer: LeaseTimer::start(&rules),
+            programs: BinaryVersions::start(rules),
+            snapshots: Snapshots::start(logs.room(), entries),
+            replica_host: ReplicaHost::start(config, logs),
+            repair: Repair::start(config, logs, now),
+            ..State::default()
+        }
+    }
+
+    /// Passes an event to all parts.
+    pub(in crate::node) fn each(&mut self, mut handle: impl FnMut(&mut dyn Part)) {
+        for_each_part!(part in self => handle(part));
+    }
+
+    /// Returns the next time at which any part has work.
+    pub(in crate::node) fn deadline(&self, cx: &Context) -> Option<Instant> {
+        for_each_part!(part in self => part.deadline(cx)).into_iter().flatten().min()
+    }
+}

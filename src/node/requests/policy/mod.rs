@@ -1,0 +1,86 @@
+//! The access policy at the end of this node's log, and the sender of the requests that arrive.
+//!
+//! The applied policy is too old for most checks. A leader appends commands behind changes that it has not applied, a
+//! slow state machine delays a revocation, and a node that restarts begins with the policy of its snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::application::access::{Change, Policy, Sender};
+use crate::base::id::LogIndex;
+use crate::cluster_state::session::{ControlEntry, Stamp};
+use crate::node::Caller;
+use crate::raft::Entry;
+
+/// The policy after all entries of the log, committed or not.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct LoggedPolicy {
+    pub(in crate::node) policy: Policy,
+    /// A number that grows whenever the applied policy changes.
+    pub(in crate::node) revision: u64,
+    /// Changes that are not applied yet.
+    pub(in crate::node) pending: BTreeMap<LogIndex, Change>,
+    /// An index after which the log activates no version of the state machine.
+    pub(in crate::node) activation: LogIndex,
+    /// Whether the log has had an entry that needs access control, whose feature level is therefore committed.
+    pub(in crate::node) is_in_use: bool,
+    /// The sender that the driver has announced last.
+    pub(in crate::node) sender: Option<Arc<Sender>>,
+    /// Key of the fingerprints of this process.
+    pub(in crate::node) secret: u64,
+}
+
+impl LoggedPolicy {
+    /// Reads entries that were appended to the log.
+    pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
+        for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
+            self.is_in_use |= Stamp::is_in(entry);
+            let note = ControlEntry::read(entry);
+            if let Some(ControlEntry::Access(change)) = note {
+                self.append(index, *change);
+            } else if let Some(ControlEntry::InForce(_)) = note {
+                self.activation = self.activation.max(index);
+            }
+        }
+    }
+
+    pub(in crate::node) fn append(&mut self, index: LogIndex, change: Change) {
+        if !self.pending.contains_key(&index) {
+            self.policy.apply(&change);
+            self.pending.insert(index, change);
+            self.is_in_use = true;
+        }
+    }
+
+    /// Notes that the change at an index is applied.
+    pub(in crate::node) fn applied(&mut self, index: LogIndex) {
+        self.pending.remove(&index);
+        self.revision += 1;
+    }
+
+    /// Forgets the changes from an index on, which the log has lost.
+    pub(in crate::node) fn truncate(&mut self, applied: &Policy, from: LogIndex) {
+        self.activation = self.activation.min(LogIndex::new(from.value().saturating_sub(1)));
+        if !self.pending.split_off(&from).is_empty() {
+            self.begin_with(applied, LogIndex::default());
+        }
+    }
+
+    /// Starts again from the policy at an applied index.
+    pub(in crate::node) fn begin_with(&mut self, applied: &Policy, at: LogIndex) {
+        self.pending = self.pending.split_off(&at.next());
+        (self.policy, self.revision) = (applied.clone(), self.revision + 1);
+        self.pending.values().for_each(|change| self.policy.apply(change));
+    }
+
+    /// Returns the sender of a request that has arrived with this role.
+    pub(in crate::node) fn sender_of(&self, role: Caller) -> Arc<Sender> {
+        let announced = self.sender.as_ref().filter(|sender| sender.principal.role() == role);
+        announced.map_or_else(|| Arc::new(role.into()), Arc::clone)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,300 @@
+//! The node's side of a [state on disk](crate::state_machine::Stored): its upkeep, and fetching it from another node.
+//!
+//! ```text
+//!   start, or snapshot restored ─► job: check ─► the database has the state
+//!                                    ▲    └────► request ─► source, job: read ─► piece ─► job: store ─┐
+//!                                    └────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! Requests and pieces are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
+//! a repeated request with an empty piece, which is a [probe](crate::base::flow): if it arrives, the piece before it was lost.
+//!
+//! # A node without its state
+//!
+//! It keeps its log and votes, but it neither campaigns nor acknowledges entries. So every committed entry is on a quorum of
+//! nodes that can apply it, and no learner is promoted before it has the state.
+//!
+//! It still installs snapshots, which are small. A copy can be newer than its snapshot, and then lacks the answers that the
+//! sessions in between need. The node asks the leader for a later snapshot in that case, and accepts it even if its own log
+//! contains that index.
+//!
+//! A new leader may need this very node for its quorum. It learns from the node's heartbeat responses that the node's snapshot
+//! is committed, and so can apply and offer that state. If the node's copy is ahead of all that the leader knows to be
+//! committed, the leader replaces the copy by its own.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::application::state_machine::stored::{Replica, Report, StateGap, Upkeep};
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::payload;
+use crate::base::primitives::{to_u64, to_usize};
+use crate::base::time::Instant;
+use crate::node::api::job::{BackgroundJob, Work};
+use crate::node::compat::{self, NodeRequest, StateMessage};
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::requests::origin::Origin;
+use crate::node::{Event, Request};
+
+/// Interval between rounds of upkeep.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Size of a piece, in chunks of a snapshot, and its maximum in bytes.
+const PARTS_PER_PIECE: u64 = 4;
+const PIECE_BYTES_MAX: u64 = 2 * 1024 * 1024;
+/// Number of requests without progress after which the node turns to the leader.
+const TRIES_MAX: u32 = 3;
+/// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
+const STALLED_FACTOR: u32 = 4;
+
+/// The upkeep of this node's database.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Fetch {
+    /// Time of the next round, unless one is running.
+    tends_at: Instant,
+    /// Whether a round is running, and if so, whether it checks the present snapshot.
+    running: Option<bool>,
+    /// Index of the durable snapshot.
+    checkpoint: LogIndex,
+    /// Index up to which the database was ahead of the node when it was checked. Queries wait for it.
+    head: LogIndex,
+    transfer: Option<Transfer>,
+    /// Number of the last request.
+    number: u64,
+    /// Nodes for which a job is reading a piece, with the numbers of their requests.
+    serving: BTreeMap<NodeId, u64>,
+    /// Number of the last request of each node that has got a piece.
+    served: BTreeMap<NodeId, u64>,
+}
+
+/// A transfer to this node.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Transfer {
+    gap: StateGap,
+    source: Option<NodeId>,
+    #[serde(serialize_with = "payload::part")]
+    request: Bytes,
+    /// The answer to it, until a job stores it.
+    piece: Option<StateChunk>,
+    /// Time at which the request is sent, unless it is answered. Then the time at which it was first sent.
+    sends_at: Option<Instant>,
+    sent_at: Instant,
+    /// Number of times that a request was sent since the last progress.
+    tries: u32,
+    /// Bytes received so far.
+    bytes: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct StateChunk(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
+
+impl Fetch {
+    /// Returns why the node is fetching its state, and the bytes that it has received.
+    pub(in crate::node) fn progress(&self) -> Option<(StateGap, u64)> {
+        self.transfer.as_ref().map(|transfer| (transfer.gap, transfer.bytes))
+    }
+
+    /// Returns whether the database is at the applied index, so that a view of it may be used.
+    pub(in crate::node) fn is_current(&self, cx: &Context) -> bool {
+        !cx.lacks_state && self.head <= cx.applied
+    }
+
+    /// Notes that the latest snapshot is durable.
+    pub(in crate::node) fn note_checkpoint(&mut self, cx: &Context) {
+        self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |latest| latest.at.index);
+        if cx.lacks_state {
+            self.tend_soon(cx);
+        }
+    }
+
+    /// Begins a round as soon as possible.
+    pub(in crate::node) fn tend_soon(&mut self, cx: &Context) {
+        self.tends_at = cx.now;
+    }
+
+    /// Returns the next round, and counts it as running.
+    pub(in crate::node) fn begin_round(&mut self, cx: &Context) -> Upkeep {
+        // Until the snapshot is durable, a restart would need the state of the one before.
+        let checks = cx.lacks_state && self.checkpoint >= cx.applied;
+        (self.running, self.tends_at) = (Some(checks), cx.now + INTERVAL);
+        let piece = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.piece.take());
+        Upkeep {
+            checkpoint: self.checkpoint,
+            checks: checks.then(|| cx.last_index()),
+            piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
+        }
+    }
+
+    /// Ends a round. Returns whether the node has its state again. There is no report if the job could not run.
+    pub(in crate::node) fn end_round(&mut self, cx: &mut Context, report: Option<(&Report, Bytes)>) -> bool {
+        let (Some(true), Some((report, request))) = (self.running.take(), report) else { return false };
+        self.head = report.head;
+        if let (Some(transfer), Some((bytes, _))) = (&mut self.transfer, report.stored) {
+            transfer.bytes += bytes;
+        }
+        let Some(gap) = report.gap else {
+            cx.lacks_state = false;
+            if let Some(Transfer { source, bytes, .. }) = self.transfer.take() {
+                // The source releases its view when it sees this request.
+                self.number += 1;
+                source
+                    .into_iter()
+                    .for_each(|source| send(cx, source, StateMessage::Request(self.number, request.clone())));
+                cx.event(Event::StateFetched { bytes });
+            }
+            return true;
+        };
+        let transfer = self.transfer.get_or_insert_with(|| {
+            cx.event(Event::FetchingState(gap));
+            // A copy continues after a restart.
+            let bytes = if gap == StateGap::Incomplete { report.size } else { 0 };
+            Transfer {
+                gap,
+                source: report.source,
+                request: Bytes::new(),
+                piece: None,
+                sends_at: None,
+                sent_at: cx.now,
+                tries: 0,
+                bytes,
+            }
+        });
+        (transfer.gap, transfer.request) = (gap, request);
+        if let Some((_, pause)) = report.stored {
+            transfer.tries = 0;
+            transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
+        } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
+            transfer.sends_at =
+                Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
+        }
+        false
+    }
+
+    fn send_request(&mut self, cx: &mut Context) {
+        let Some(transfer) = self.transfer.as_mut() else { return };
+        let leader = cx.leader().filter(|leader| *leader != cx.config.id);
+        if transfer.source.is_none() || (transfer.tries >= TRIES_MAX && leader.is_some()) {
+            transfer.source = leader;
+        }
+        let Some(source) = transfer.source else {
+            transfer.sends_at = Some(cx.now + cx.config.timing.heartbeat_interval);
+            return;
+        };
+        if transfer.tries == 0 {
+            (self.number, transfer.sent_at) = (self.number + 1, cx.now);
+        }
+        let patience = cx.election_timeout() * (1 << transfer.tries.min(TRIES_MAX));
+        (transfer.sends_at, transfer.tries) = (Some(cx.now + patience), transfer.tries.saturating_add(1));
+        send(cx, source, StateMessage::Request(self.number, transfer.request.clone()));
+        if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {
+            send(cx, leader, StateMessage::WantsSnapshot(self.head));
+        }
+    }
+
+    /// Passes the answer to the last request to the next round.
+    pub(in crate::node) fn handle_piece(&mut self, cx: &Context, from: NodeId, number: u64, piece: Bytes) {
+        let is_awaited = |transfer: &&mut Transfer| {
+            transfer.source == Some(from)
+                && number == self.number
+                && transfer.sends_at.is_some()
+                && transfer.tries > 0
+        };
+        let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
+        if piece.is_empty() {
+            (self.number, transfer.sends_at) = (self.number + 1, Some(cx.now));
+            return;
+        }
+        (transfer.piece, transfer.sends_at, self.tends_at) = (Some(StateChunk(from, piece)), None, cx.now);
+    }
+
+    /// Begins the job that reads a piece for a member, unless one is running.
+    pub(in crate::node) fn handle_request(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        number: u64,
+        request: Bytes,
+    ) {
+        let is_member = cx.membership().is_some_and(|members| members.contains(from));
+        if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
+            return;
+        }
+        if self.served.get(&from) == Some(&number) {
+            return send(cx, from, StateMessage::Piece(number, Bytes::new()));
+        }
+        self.serving.insert(from, number);
+        let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
+        let bytes = to_usize(bytes);
+        let is_latest = is_latest(cx);
+        run(cx, NodeRequest::Served(from), move |replica| {
+            replica.serve(from, &request, bytes, is_latest).map(|piece| (NodeRequest::Served(from), piece))
+        });
+    }
+
+    /// Sends the piece that a job has read.
+    pub(in crate::node) fn handle_served(&mut self, cx: &mut Context, to: NodeId, piece: Bytes) {
+        if let Some(number) = self.serving.remove(&to).filter(|_| !piece.is_empty()) {
+            cx.state_bytes_sent += to_u64(piece.len());
+            self.served.insert(to, number);
+            send(cx, to, StateMessage::Piece(number, piece));
+        }
+    }
+}
+
+/// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
+fn is_latest(cx: &Context) -> bool {
+    let (Some(raft), Some((since, _))) = (&cx.raft, cx.leads_since) else { return false };
+    let is_stalled = cx.now >= since + cx.election_timeout() * STALLED_FACTOR;
+    (raft.has_committed_in_its_term() || is_stalled) && raft.indexes().commit == cx.applied
+}
+
+fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
+    cx.send_to(to, message.into());
+}
+
+/// Begins a job on the database. A replay has none, and finds the result among its inputs.
+fn run(
+    cx: &mut Context,
+    not_run: NodeRequest,
+    work: impl FnOnce(&Replica) -> Result<(NodeRequest, Bytes), String> + Send + 'static,
+) {
+    let Some(replica) = cx.jobs.replica.clone() else { return };
+    let work = move |_: &mut dyn FnMut() -> bool| -> Request {
+        let (result, data) =
+            work(&replica).unwrap_or_else(|reason| (NodeRequest::DatabaseFailed, reason.into()));
+        compat::with_data(&result, &data)
+    };
+    let work = Work::once(compat::with_data(&not_run, &[]), work);
+    cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+}
+
+impl Part for Fetch {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let tends_at =
+            (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(self.tends_at);
+        tends_at.into_iter().chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at)).min()
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.transfer.as_ref().and_then(|transfer| transfer.sends_at).is_some_and(|at| at <= cx.now) {
+            self.send_request(cx);
+        }
+        if cx.is_on_disk && cx.raft.is_some() && self.running.is_none() && self.tends_at <= cx.now {
+            let upkeep = self.begin_round(cx);
+            run(cx, NodeRequest::Tended(None), move |replica| {
+                replica.tend(upkeep).map(|(report, request)| (NodeRequest::Tended(Some(report)), request))
+            });
+        }
+    }
+
+    /// Distrusts the database until a round that begins after this has checked it.
+    fn handle_restored(&mut self, cx: &mut Context) {
+        if cx.is_on_disk {
+            cx.lacks_state = true;
+            self.running = self.running.map(|_| false);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Cluster time: the replicated clock by which sessions expire.
+//!
+//! # The problem
+//!
+//! The leader writes the time into each entry. A new leader must not continue from a later time than its predecessor
+//! would have reached, or a session would expire while its client still relies on it. If it continued from the time of
+//! the last entry, which is old in an idle cluster, every failover would extend the session of a crashed client.
+//!
+//! # The idea
+//!
+//! Every node measures the time from receiving the last timestamped entry until it last heard from a leader, and a new
+//! leader adds that to the entry's time. The former leader wrote the timestamp earlier, and both clocks run at the same
+//! rate, so the sum is never too late. Only the time without a leader is not counted.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ClusterTime, time_in};
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::raft::{Content, Persist, Raft, Role, SoftState};
+
+/// What this node knows of cluster time.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct TimeKeeper {
+    /// Time when this node got the last entry with a time.
+    logged: Instant,
+    /// Time when there last was a leader.
+    led: Instant,
+}
+
+impl TimeKeeper {
+    pub(in crate::node) fn start(now: Instant) -> TimeKeeper {
+        TimeKeeper { logged: now, led: now }
+    }
+
+    /// Returns the time since the last entry in which there was a leader.
+    fn passed(&self) -> Duration {
+        self.led.saturating_since(self.logged)
+    }
+
+    /// Returns the current cluster time as far as this node knows it, for queries.
+    pub(in crate::node) fn estimate(&self, cx: &Context) -> ClusterTime {
+        if cx.leads_since.is_some() {
+            return cx.cluster_time();
+        }
+        let unapplied =
+            cx.raft.as_ref().filter(|_| cx.applied < cx.last_index()).and_then(Raft::last_command);
+        let logged = unapplied.and_then(|entry| time_in(&entry)).unwrap_or_default();
+        cx.cluster_time().max(logged).after(self.passed())
+    }
+
+    /// Notes that entries or a snapshot came into the log.
+    pub(in crate::node) fn note_logged(&mut self, cx: &Context, persist: &Persist) {
+        // A new leader begins its term with an empty entry, which has no time.
+        let has_time =
+            |content: &Content| matches!(content, Content::Command(command) if !command.is_empty());
+        if persist.snapshot.is_some() || persist.entries.iter().rev().any(|entry| has_time(&entry.content)) {
+            self.logged = cx.now;
+        }
+    }
+
+    /// Notes a message of another node. It may be the leader.
+    pub(in crate::node) fn hear_leader(&mut self, cx: &Context, from: NodeId) {
+        if cx.leader() == Some(from) {
+            self.led = cx.now;
+        }
+    }
+}
+
+impl Part for TimeKeeper {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        None
+    }
+
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// Begins or ends this node's leadership.
+    fn handle_standing(&mut self, cx: &mut Context, standing: SoftState) {
+        if cx.leads_since.take().is_some() {
+            self.led = cx.now;
+        }
+        if standing.role == Role::Leader {
+            let last = cx.raft.as_ref().and_then(Raft::last_command);
+            let logged = last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.passed()));
+            let time = cx.cluster_state.time().max(logged.unwrap_or_default());
+            cx.leads_since = Some((cx.now, time));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::KeyValue;
+    use crate::base::id::LogIndex;
+    use crate::base::machine::Machine as _;
+    use crate::cluster_state::session::{Proposal, command_in};
+    use crate::node::Node;
+    use crate::node::tests::{formed, hear, propose, settle, start};
+    use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ORIGIN + Duration::from_secs(seconds)
+    }
+
+    /// Node 1 gets an entry of second 100 from its leader, which sends heartbeats for `led` more seconds. Then `silent`
+    /// seconds pass, and node 1 becomes a candidate.
+    fn candidate(led: u64, silent: u64) -> Node<KeyValue> {
+        let mut node: Node<KeyValue> = start(formed(), at(0));
+        settle(&mut node);
+        let command =
+            Proposal::Command("x".into()).seal(ClusterTime::default().after(Duration::from_secs(100)));
+        let term = crate::base::id::Term::new(2);
+        let entry = Entry::of_command(Position { index: LogIndex::new(2), term }, command);
+        hear(&mut node, 2, Body::Append { previous: BIRTH, entries: vec![entry], commit: BIRTH.index });
+        settle(&mut node);
+        for second in 1..=led {
+            node.note_time(at(second));
+            hear(&mut node, 2, Body::Heartbeat { commit: BIRTH.index, context: bytes::Bytes::new() });
+            settle(&mut node);
+        }
+        node.note_time(at(led + silent));
+        while node.standing().unwrap().role != Role::Candidate {
+            node.handle_timeout(node.deadline().unwrap().max(node.cx.now));
+            settle(&mut node);
+            hear(&mut node, 3, Body::PreVoteResponse(granted()));
+            settle(&mut node);
+        }
+        node
+    }
+
+    fn granted() -> Verdict {
+        Verdict { granted: true, commit: Position::default() }
+    }
+
+    /// Returns cluster time after the [`candidate`] is elected.
+    fn time_after(led: u64, silent: u64) -> Duration {
+        let mut node = candidate(led, silent);
+        hear(&mut node, 3, Body::VoteResponse(granted()));
+        settle(&mut node);
+        node.cx.cluster_time().elapsed()
+    }
+
+    #[test]
+    fn command_batched_with_winning_vote_gets_new_leaders_cluster_time() {
+        let mut node = candidate(20, 0);
+        hear(&mut node, 3, Body::VoteResponse(granted()));
+        propose(&mut node, 1, 10);
+        settle(&mut node);
+        let command = node.cx.raft.as_ref().and_then(Raft::last_command).unwrap();
+        assert_eq!(
+            (command_in(&command).unwrap().1.len(), time_in(&command).unwrap().elapsed().as_secs()),
+            (10, 120)
+        );
+    }
+
+    #[test]
+    fn leader_change_does_not_rewind_cluster_time() {
+        assert_eq!(time_after(0, 0).as_secs(), 100);
+        assert_eq!(time_after(20, 0).as_secs(), 120);
+        assert_eq!(time_after(20, 60).as_secs(), 120, "time without a leader does not count");
+    }
+}

@@ -1,0 +1,112 @@
+//! Expires sessions and fires the state machine's timers in an idle cluster.
+//!
+//! Sessions are leases (see [`crate::session`]) that expire when an entry with a later time is applied. An idle cluster
+//! has no such entry, so the leader appends one when the next session is due to expire. It does the same at the
+//! [deadline](crate::StateMachine::next_deadline) of the state machine, which is called only at such an entry.
+//!
+//! A timer can run for longer than its period, and must not keep commands out. So one such entry is in the log at a time, and
+//! that of a timer waits behind the commands that the [throttle](crate::node::requests::throttle) held when it became due.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::application::kv::KeyValue;
+use crate::application::rules::Rules;
+use crate::base::id::LogIndex;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ClusterTime, ControlEntry, TIMERS, seal_time};
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::requests::throttle::Throttle;
+use crate::raft::{self, SoftState};
+
+/// Resolution of cluster time. Two entries of the same time end the same sessions.
+const RESOLUTION: Duration = Duration::from_millis(1);
+
+/// The entries that this leader appends to end sessions and to fire timers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct LeaseTimer {
+    /// Index that must be applied before the next entry, because it may move the deadlines. A leader loses no entry in its term.
+    awaited: LogIndex,
+    /// Earliest time of the next entry.
+    resumes_at: Instant,
+    /// Time since which a timer that is due waits for its turn.
+    due_since: Option<Instant>,
+    /// Whether the state machine may have queries that use the time. The key-value store has none.
+    has_queries: bool,
+    /// Whether followers need an entry to know the time.
+    is_shared: bool,
+}
+
+/// Returns the deadline of the state machine, if the cluster has timers.
+fn timer(cx: &Context) -> Option<ClusterTime> {
+    cx.timer.filter(|_| cx.metadata().feature_level() >= TIMERS)
+}
+
+fn is_timer_due(cx: &Context) -> bool {
+    timer(cx).is_some_and(|timer| timer <= cx.cluster_time())
+}
+
+impl LeaseTimer {
+    pub(in crate::node) fn start(rules: &Rules) -> LeaseTimer {
+        LeaseTimer { has_queries: rules.name() != Some(KeyValue::NAME), ..LeaseTimer::default() }
+    }
+
+    /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
+    pub(in crate::node) fn share_time(&mut self, cx: &Context) {
+        self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= TIMERS;
+    }
+
+    /// Throttle -> raft: appends the entry of a timer that is due, when it is its turn.
+    pub(in crate::node) fn fire_in_turn(&mut self, cx: &mut Context, throttle: &Throttle) {
+        if self.due_since.take_if(|since| throttle.is_turn_of_timer(cx, *since)).is_some() && is_timer_due(cx)
+        {
+            self.append(cx, ControlEntry::Timer.seal(cx.cluster_time()));
+        }
+    }
+
+    fn append(&mut self, cx: &mut Context, entry: Bytes) {
+        let before = cx.last_index();
+        cx.handle_raft(raft::Input::Note(entry));
+        // Raft drops the entry while too much is uncommitted.
+        let is_appended = cx.last_index() > before;
+        self.awaited = cx.last_index();
+        self.resumes_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
+        self.is_shared &= !is_appended;
+    }
+}
+
+impl Part for LeaseTimer {
+    /// Returns the time at which the leader has to append an entry.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let (since, time) = cx.leads_since.filter(|_| cx.applied >= self.awaited)?;
+        let timer = timer(cx).filter(|_| self.due_since.is_none());
+        let ends = [cx.cluster_state.next_end(), timer, self.is_shared.then_some(time)];
+        let ends = ends.into_iter().flatten().min()?;
+        Some(self.resumes_at.max(since + ends.elapsed().saturating_sub(time.elapsed())))
+    }
+
+    /// A new leader first applies the entries of its predecessors.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        self.awaited = cx.last_index();
+        self.due_since = None;
+        self.share_time(cx);
+    }
+
+    /// Appends an entry with the time if a session ends now, or lets a timer that is due wait for its turn.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_none_or(|due| due > cx.now) {
+            return;
+        }
+        if self.due_since.is_none() && is_timer_due(cx) {
+            self.due_since = Some(cx.now);
+        } else {
+            self.append(cx, seal_time(cx.cluster_time()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,276 @@
+//! Feature levels, which let nodes of different releases work together during a rolling upgrade.
+//!
+//! [The guide](crate::guide::upgrading) lists the features of each level. Describe a new level there.
+//!
+//! ```text
+//!  all nodes are upgraded ─► an operator raises the level ─► in the log ─► new features are used
+//! ```
+//!
+//! The cluster metadata contains the feature level. When a node registers, it reports the highest level that it
+//! supports ([`FEATURE_LEVEL`](crate::partition::metadata::FEATURE_LEVEL)). Nodes use a feature only after the cluster
+//! has reached its level, so no node receives a message that it cannot decode, whichever release the leader runs.
+//!
+//! The level can be raised only after every member has registered its support, and it is never lowered. A node halts
+//! if it finds an unsupported level in its own snapshot, in its log or in a snapshot from the leader. Its data
+//! directory stays intact, and a later release can start from it.
+//!
+//! # Clusters without partitioning
+//!
+//! These nodes send no controller heartbeats, which normally carry the registration. They register on demand, when a
+//! client or an operator tries to raise the level:
+//!
+//! ```text
+//!  raise ─► leader: busy ─► registers itself ─► in the log ─► the others send theirs ─► in the log ─► raise again
+//! ```
+//!
+//! Nodes of an earlier release may not register. If a registration is still missing after two election timeouts, the
+//! leader rejects the request with [`Rejection::Unregistered`], which names the member.
+//!
+//! # When a leader raises the level itself
+//!
+//! All founding nodes are up during bootstrap, whereas later a single unavailable node would block the change. The
+//! first leader therefore raises the level immediately to the highest one that they all support. It holds proposals
+//! back for up to two election timeouts, so that the first commands are not applied with the semantics of level 1. A
+//! process that restarts with a log does not do this, because its operator may want to keep rollback possible.
+//!
+//! A leader with [`Limits::lease_reads`](crate::node::Limits::lease_reads) raises the level to 3, which leases require.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Ordered, Proposal};
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::{Message, Outdated, Rejection};
+use crate::partition::controller::Heartbeat;
+use crate::partition::metadata::command::Registration;
+use crate::partition::metadata::{Command, NodeState};
+use crate::raft::SoftState;
+
+/// Lowest feature level at which forwarded proposals may share a message.
+const FORWARDS_TRAVEL_TOGETHER: u16 = 2;
+/// Lowest feature level at which all voters keep the promises that a leader's lease relies on.
+const PROMISES_KEPT: u16 = 3;
+/// Time for which the leader of a new cluster tries to raise its feature level.
+const NEW: Duration = Duration::from_secs(10);
+/// Factor of the longest election timeout for which a leader waits for the registrations of its members.
+const REGISTRATION_PATIENCE_FACTOR: u32 = 2;
+/// Factor of the same time after which a leader begins to wait again.
+const REGISTRATION_RETRY_FACTOR: u32 = 3;
+
+/// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Registrations {
+    /// Time at which this leader began to wait for them.
+    began: Option<Instant>,
+    /// Time at which it last asked for them.
+    asked: Option<Instant>,
+    /// Time before which it does not try again to raise the level for a lease.
+    tries_at: Instant,
+    /// Time before which it does not ask for registrations again while it tries that.
+    asks_at: Instant,
+    /// Time at which the leader of a new cluster tries it the next time.
+    raises_at: Instant,
+}
+
+impl Registrations {
+    /// Handles the rejection of a proposal. If it only lacks registrations that this leader can collect, the caller is to
+    /// retry in a moment.
+    pub(in crate::node) fn collect_registrations(
+        &mut self,
+        cx: &mut Context,
+        rejection: Rejection,
+    ) -> Rejection {
+        if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
+            return rejection;
+        }
+        let patience = cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR;
+        let waited = self.began.map(|began| cx.now.saturating_since(began));
+        if waited.is_none_or(|waited| waited > patience * REGISTRATION_RETRY_FACTOR) {
+            (self.began, self.asked) = (Some(cx.now), None);
+        } else if waited.is_some_and(|waited| waited > patience) {
+            return rejection;
+        }
+        let asked = self.asked.map(|asked| cx.now.saturating_since(asked));
+        if asked.is_none_or(|asked| asked >= cx.config.timing.heartbeat_interval) {
+            self.asked = Some(cx.now);
+            deregister_former_members(cx);
+            let own = own_features(cx);
+            cx.propose_metadata(Command::RegisterNode(own));
+        }
+        Rejection::Busy
+    }
+
+    /// Raises the feature level if this leader needs that for a lease and all nodes understand the new level.
+    ///
+    /// The time between two questions for missing registrations doubles. So a member of an earlier version, which never
+    /// registers, causes few entries in the log.
+    pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
+        let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
+        if !is_needed || cx.now < self.tries_at {
+            return;
+        }
+        let pause = cx.election_timeout();
+        self.tries_at = cx.now + pause;
+        match try_to_raise(cx, PROMISES_KEPT) {
+            Err(rejection) if cx.now >= self.asks_at => {
+                let led = cx.leads_since.map_or(pause, |(since, _)| cx.now.saturating_since(since));
+                self.asks_at = cx.now + led.max(pause);
+                self.collect_registrations(cx, rejection);
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
+    pub(in crate::node) fn note_features(&self, cx: &mut Context, registration: &Registration) {
+        let is_wanted = cx.config.partitioning.is_none() && self.began.is_some();
+        if is_wanted && !is_registered(cx, registration) {
+            let registration = Registration { weight: 1, ..registration.clone() };
+            cx.propose_metadata(Command::RegisterNode(registration));
+        }
+    }
+}
+
+impl Part for Registrations {
+    /// Returns the time at which the leader of a new cluster tries to raise its feature level.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        founding_level(cx).map(|_| self.raises_at)
+    }
+
+    /// Raises the feature level of a new cluster as soon as all of its founding nodes have registered.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let Some(level) = founding_level(cx).filter(|_| self.raises_at <= cx.now) else { return };
+        let raised = try_to_raise(cx, level);
+        let timing = &cx.config.timing;
+        let pause = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
+        self.raises_at = cx.now + pause;
+        if let Err(rejection) = raised {
+            self.collect_registrations(cx, rejection);
+        }
+    }
+
+    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+        *self = Registrations::default();
+    }
+
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        if matches!(ordered.command, Command::RegisterNode(_)) {
+            report_features(cx);
+        }
+    }
+}
+
+/// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
+/// far as they have registered.
+fn founding_level(cx: &Context) -> Option<u16> {
+    cx.founded.filter(|founded| cx.now < *founded + NEW && cx.leads())?;
+    let registered = cx.metadata().nodes().map(|(_, record)| record.features);
+    Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
+}
+
+/// Returns whether the leader of a new cluster is about to raise its feature level.
+pub(in crate::node) fn is_raising_first_level(cx: &Context) -> bool {
+    founding_level(cx).is_some()
+}
+
+/// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
+pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
+    let (since, _) = founding_level(cx).and(cx.leads_since)?;
+    Some(since + cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR).filter(|until| cx.now < *until)
+}
+
+/// Checks that forwarded proposals may share a message.
+pub(in crate::node) fn forwards_travel_together(cx: &Context) -> bool {
+    cx.metadata().feature_level() >= FORWARDS_TRAVEL_TOGETHER
+}
+
+/// Checks that all voters keep the promises that a leader's lease relies on.
+pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
+    cx.metadata().feature_level() >= PROMISES_KEPT
+}
+
+/// Returns the error if the cluster's feature level is higher than this node understands.
+pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
+    let (level, understood) = (cx.metadata().feature_level(), cx.understood());
+    (level > understood).then_some(Outdated { level, understood })
+}
+
+/// Rejects a command that raises the feature level while a member has not registered: it may not understand the
+/// new level.
+pub(in crate::node) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
+    let Proposal::Metadata(command) = proposal else { return Ok(()) };
+    let (Command::SetFeatureLevel { to, .. }, Some(membership)) = (&**command, cx.membership()) else {
+        return Ok(());
+    };
+    // Without partitioning, a node that was upgraded registers again only when it is asked to.
+    let level = if cx.config.partitioning.is_none() { *to } else { 0 };
+    let is_silent = |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
+    let mut members = membership.members().chain(membership.learners().iter().copied());
+    members.find(is_silent).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
+}
+
+/// Proposes a higher feature level if all nodes support it. Returns whether they do.
+fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
+    let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
+    may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
+    let is_understood = all_understand(cx, to);
+    if is_understood {
+        cx.propose_metadata(raise);
+    }
+    Ok(is_understood)
+}
+
+/// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
+/// metadata would reject the command.
+fn all_understand(cx: &Context, level: u16) -> bool {
+    let metadata = cx.metadata();
+    let mut listed = cx.cluster_state.directory().iter();
+    listed.all(|(node, _)| metadata.node(node).is_some())
+        && metadata.nodes().all(|(_, record)| record.features >= level)
+}
+
+/// Node -> leader: registers this node if it has no partitioning, because another node was registered. A weight of
+/// zero means that it can have no replicas.
+fn report_features(cx: &mut Context) {
+    let registration = Registration { weight: 0, ..own_features(cx) };
+    let leader = cx.leader();
+    let Some(leader) = leader.filter(|leader| *leader != cx.config.id) else { return };
+    if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
+        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
+        cx.send_to(leader, Message::Beat(Box::new(beat)));
+    }
+}
+
+fn own_features(cx: &Context) -> Registration {
+    let node = cx.config.id;
+    Registration {
+        known: cx.metadata().node(node).map(|record| record.epoch),
+        features: cx.understood(),
+        ..Registration::new(node, cx.listing().token, cx.boot, cx.config.address.clone())
+    }
+}
+
+fn is_registered(cx: &Context, registration: &Registration) -> bool {
+    let record = cx.metadata().node(registration.node);
+    record
+        .is_some_and(|record| (record.token, record.features) == (registration.token, registration.features))
+}
+
+/// Deregisters former members, so that their feature levels do not block an upgrade.
+fn deregister_former_members(cx: &mut Context) {
+    let Some(membership) = cx.membership() else { return };
+    let former: Vec<(NodeId, _)> = (cx.metadata().nodes())
+        .filter(|(node, record)| !membership.contains(*node) && record.state == NodeState::Fenced)
+        .map(|(node, record)| (node, record.epoch))
+        .collect();
+    for (node, epoch) in former {
+        cx.propose_metadata(Command::DeregisterNode { node, epoch });
+    }
+}
+
+#[cfg(test)]
+mod tests;

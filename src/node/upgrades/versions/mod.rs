@@ -1,0 +1,421 @@
+//! Negotiates the version of the state machine: which versions each binary supports, and when the next one activates.
+//!
+//! ```text
+//!   node ──(introduction: name, versions)──► leader ──(all members support the next version)──► log
+//! ```
+//!
+//! A node sends an introduction when a connection comes up, and when the leader requests one. The leader raises the
+//! version by one as soon as all members support the next version. That includes learners, because they also apply
+//! commands. A node whose binary lacks the active version halts before its state machine sees a command. Its data
+//! directory stays intact, and a binary that supports the version can start from it.
+//!
+//! A node ignores votes and log entries from a node with a different state machine, and does not admit such a node.
+//! State machines without a name are not compared.
+//!
+//! A new cluster goes through all versions that its founders support before it accepts a command. Founders also tell each
+//! other the hashes of their initial states, and ignore a founder with another one.
+//!
+//! An introduction is an [`extension`], which earlier releases drop.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::features::is_raising_first_level;
+use crate::application::rules::Next;
+use crate::application::state_machine::{OtherRules, Rules, RulesInForce, StateMachine};
+use crate::base::id::{BootId, NodeId};
+use crate::base::time::Instant;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{ControlEntry, SESSIONS_END, command_in};
+use crate::formation::{self, Refusal};
+use crate::node::context::Context;
+use crate::node::executor::calls;
+use crate::node::membership::other_cluster::is_between_members;
+use crate::node::parts::Part;
+use crate::node::snapshots::read_back;
+use crate::node::{CallId, Event, Message, StartError, compat};
+use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
+
+/// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
+const NODES_MAX: usize = 16_384;
+/// Time for which a message of a node with another state machine counts as a problem.
+const MEMORY: Duration = Duration::from_secs(10);
+/// Number of messages that are ignored from a founder that has not introduced itself. Releases before 0.1.2 never do.
+const UNINTRODUCED_MAX: u32 = 8;
+/// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
+const FIRST_VERSION_FACTOR: u32 = 4;
+/// Maximum number of versions that a new cluster activates in one step.
+const VERSIONS_AT_ONCE: usize = 256;
+
+/// The state machine versions that this node supports, and those that other nodes have reported.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct BinaryVersions {
+    /// Name and versions that the state machine supports.
+    pub(in crate::node) own: Rules,
+    /// Hash of the initial state, if this node started as a founder with peers.
+    initial: Option<u64>,
+    known: BTreeMap<NodeId, PeerBinary>,
+    /// Number of messages that were ignored from each founder that has not introduced itself.
+    unintroduced: BTreeMap<NodeId, u32>,
+    /// Time before which this leader does not look for the next version again.
+    looks_at: Instant,
+    /// The version that this leader last appended to the log. It may not be active yet.
+    ordered: Option<RulesInForce>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct PeerBinary {
+    /// Boot number of the process.
+    boot: BootId,
+    rules: Rules,
+    /// Hash of its initial state, if it is a founder and has reported it.
+    initial: Option<u64>,
+    /// Whether another introduction with a lower boot number has arrived since.
+    is_doubted: bool,
+    /// Time of its last message that was ignored.
+    ignored: Option<Instant>,
+    /// Time before which an ignored message does not cause another question.
+    asks_at: Instant,
+}
+
+/// Checks that this binary can start from a data directory, before its state machine sees any of the data.
+///
+/// The node replays all entries after the snapshot, each with the version that was active at its index.
+pub(in crate::node) fn check_folder(
+    rules: &Rules,
+    found: &Recovered,
+    is_forced: bool,
+) -> Result<(), StartError> {
+    let mut in_force = ClusterState::rules_in(&found.snapshot.state)?;
+    let mut executed = Ok(());
+    let mut needs = |in_force: Option<&RulesInForce>| {
+        executed = core::mem::replace(&mut executed, Ok(())).and_then(|()| rules.check_replay(in_force));
+    };
+    if found.snapshot.at != BIRTH {
+        needs(in_force.as_ref());
+    }
+    for entry in &found.entries {
+        let Some(content) = entry.command() else { continue };
+        match ControlEntry::read(content) {
+            Some(ControlEntry::InForce(next)) if is_forced || entry.at.index <= found.hard_state.commit => {
+                in_force = Some(next);
+            }
+            Some(_) => {}
+            None if command_in(content).is_some() => needs(in_force.as_ref()),
+            None => {}
+        }
+    }
+    in_force.map_or(Ok(()), |in_force| rules.check(&in_force))?;
+    Ok(executed?)
+}
+
+/// Returns whether the cluster has applied no command. Those before the first active version used version 1.
+fn is_new(cx: &Context) -> bool {
+    cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH)
+}
+
+/// Like [`is_new`], but a founder also knows that its own snapshots have no command.
+fn awaits_first_command(cx: &Context) -> bool {
+    is_new(cx) || (cx.founded.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
+}
+
+impl BinaryVersions {
+    pub(in crate::node) fn start(own: Rules) -> BinaryVersions {
+        BinaryVersions { own, ..BinaryVersions::default() }
+    }
+
+    /// Hashes the state with which this node would found a cluster.
+    pub(in crate::node) fn note_initial_state(
+        &mut self,
+        machine: &impl StateMachine,
+    ) -> Result<(), StartError> {
+        let state = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
+        self.initial = Some(xxh3_64(&state.map_err(|error| StartError::InitialState(error.0))?));
+        Ok(())
+    }
+
+    /// Returns the hash of the initial state while this node may found a cluster.
+    fn initial(&self, cx: &Context) -> Option<u64> {
+        self.initial.filter(|_| cx.formation.is_founding())
+    }
+
+    /// Tells a node which versions this binary supports, if its state machine has a name or it may found a cluster.
+    pub(in crate::node) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
+        if self.own.name().is_some() || self.initial(cx).is_some() {
+            self.send_introduction(cx, to, false);
+        }
+    }
+
+    fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
+        let note = ControlEntry::Introduction { rules: self.own.clone(), asks };
+        let notes = [note].into_iter().chain(self.initial(cx).map(ControlEntry::InitialState));
+        cx.send_to(to, compat::message(cx.call_id(0), notes));
+    }
+
+    /// Handles the introduction of another node.
+    pub(in crate::node) fn meet(
+        &mut self,
+        cx: &mut Context,
+        CallId { node: from, boot, .. }: CallId,
+        (rules, initial): (Rules, Option<u64>),
+        asks: bool,
+    ) {
+        if asks {
+            self.send_introduction(cx, from, false);
+        }
+        if self.known.len() >= NODES_MAX && !self.known.contains_key(&from) {
+            return;
+        }
+        if let Some(program) = self.known.get_mut(&from) {
+            // A node that was asked again may not have changed.
+            if program.rules == rules && initial.is_none_or(|initial| program.initial == Some(initial)) {
+                (program.boot, program.is_doubted) = (boot, false);
+                return;
+            }
+            // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
+            if program.boot > boot && !core::mem::replace(&mut program.is_doubted, true) {
+                return self.send_introduction(cx, from, true);
+            }
+        }
+        let program = PeerBinary { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
+        self.known.insert(from, program);
+        if cx.leads() {
+            self.looks_at = cx.now;
+        }
+        if cx.raft.is_none() {
+            self.report_other_machine(cx);
+        }
+    }
+
+    /// Checks whether a node with another state machine acts as a member, and reports it.
+    pub(in crate::node) fn is_from_other_machine(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        message: &Message,
+    ) -> bool {
+        let is_founder = matches!(message, Message::Formation(message) if message.standing().is_founding());
+        let Some(program) = self.known.get(&from) else {
+            return is_founder && self.awaits_introduction(cx, from);
+        };
+        let is_member = is_between_members(message) || matches!(message, Message::Formation(_));
+        let differs =
+            !program.rules.is_same_machine(&self.own) || (is_founder && self.begins_otherwise(cx, program));
+        if !is_member || !differs {
+            return false;
+        }
+        if let Message::Formation(formation::Message::Greeting { address, .. }) = message {
+            // The other node is to learn why it gets no answer.
+            cx.add_temporary_peer(from, address);
+        }
+        let Some(program) = self.known.get_mut(&from) else { return false };
+        let is_news = program.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
+        program.ignored = Some(cx.now);
+        if program.asks_at <= cx.now {
+            // The node may have been restarted with another binary, whose introduction was lost.
+            program.asks_at = cx.now + cx.election_timeout();
+            self.send_introduction(cx, from, true);
+        }
+        if is_news && cx.raft.is_some() {
+            self.report_other_machine(cx);
+        }
+        true
+    }
+
+    /// Returns whether this founder ignores a message of another one, because it does not know its initial state yet.
+    fn awaits_introduction(&mut self, cx: &mut Context, from: NodeId) -> bool {
+        if self.initial(cx).is_none() || self.unintroduced.len() >= NODES_MAX {
+            return false;
+        }
+        let ignored = self.unintroduced.entry(from).or_default();
+        let awaits = *ignored < UNINTRODUCED_MAX;
+        if awaits {
+            *ignored += 1;
+            self.send_introduction(cx, from, true);
+        }
+        awaits
+    }
+
+    /// Returns whether another founder has another initial state. Binaries that lack version 1 may encode it differently.
+    fn begins_otherwise(&self, cx: &Context, program: &PeerBinary) -> bool {
+        let has_first = |rules: &Rules| rules.versions().contains(&1);
+        let is_comparable = program.rules == self.own || (has_first(&program.rules) && has_first(&self.own));
+        is_comparable && self.initial(cx).zip(program.initial).is_some_and(|(ours, theirs)| ours != theirs)
+    }
+
+    fn report_other_machine(&self, cx: &mut Context) {
+        if let Some(refusal) = self.other_machine(cx) {
+            cx.event(Event::FormationRefused(refusal));
+        }
+    }
+
+    /// Returns the message for operators about a node with another state machine, if there is one.
+    pub(in crate::node) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
+        let is_recent = |at: Instant| cx.now.saturating_since(at) <= MEMORY;
+        // A node without a cluster waits for this one, which does not answer.
+        let is_problem = |program: &PeerBinary| {
+            !program.rules.is_same_machine(&self.own)
+                && (cx.raft.is_none() || program.ignored.is_some_and(is_recent))
+        };
+        let Some((peer, program)) = self.known.iter().find(|(_, program)| is_problem(program)) else {
+            let (peer, _) = self.known.iter().find(|(_, program)| self.begins_otherwise(cx, program))?;
+            let reason = "the initial states of the two state machines differ: start all founders with the same state, \
+                          and import data with commands";
+            return Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() });
+        };
+        let reason = OtherRules::between(&program.rules, &self.own).to_string();
+        Some(Refusal::NotTakenIn { peer: *peer, reason })
+    }
+
+    /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
+    pub(in crate::node) fn objection_to_program(
+        &self,
+        cx: &mut Context,
+        node: NodeId,
+    ) -> Option<Result<(), OtherRules>> {
+        if self.own.name().is_none() || cx.metadata().feature_level() < SESSIONS_END {
+            return Some(Ok(()));
+        }
+        let Some(program) = self.trusted(node) else {
+            self.send_introduction(cx, node, true);
+            return None;
+        };
+        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.ordered);
+        let verdict = if program.rules.is_same_machine(&self.own) {
+            in_force.try_for_each(|in_force| program.rules.check(in_force))
+        } else {
+            Err(OtherRules::between(&self.own, &program.rules))
+        };
+        if verdict.is_err() {
+            // The node may have been restarted with another binary, whose introduction was lost.
+            self.send_introduction(cx, node, true);
+        }
+        Some(verdict)
+    }
+
+    fn next_rules(&self, cx: &Context) -> Next {
+        self.rules_after(cx, cx.cluster_state.rules())
+    }
+
+    fn rules_after(&self, cx: &Context, in_force: Option<&RulesInForce>) -> Next {
+        let Some(membership) = cx.membership() else { return Next::None };
+        let members: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
+        self.own.next(in_force, &members, is_new(cx))
+    }
+
+    /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
+    /// its own, so that the state machine is called for every step.
+    fn append_versions(&mut self, cx: &mut Context, first: RulesInForce) {
+        let later = |last: &RulesInForce| match self.rules_after(cx, Some(last)) {
+            Next::Ready(next) if awaits_first_command(cx) => Some(next),
+            Next::Ready(_) | Next::Waits(_) | Next::None => None,
+        };
+        let versions: Vec<_> = core::iter::successors(Some(first), later).take(VERSIONS_AT_ONCE).collect();
+        for version in versions {
+            let before = cx.last_index();
+            cx.handle_raft(raft::Input::Note(ControlEntry::InForce(version.clone()).seal(cx.cluster_time())));
+            // Raft drops the entry while too much is uncommitted.
+            if cx.last_index() == before {
+                return;
+            }
+            self.ordered = Some(version);
+            cx.access.activation = cx.last_index();
+        }
+    }
+
+    fn rules_of(&self, cx: &Context, node: NodeId) -> Option<&Rules> {
+        if node == cx.config.id {
+            return Some(&self.own);
+        }
+        self.trusted(node).map(|program| &program.rules)
+    }
+
+    fn trusted(&self, node: NodeId) -> Option<&PeerBinary> {
+        self.known.get(&node).filter(|program| !program.is_doubted)
+    }
+
+    /// Returns the members that are not known to support these rules.
+    fn lacking(&self, cx: &Context, next: &RulesInForce) -> Vec<NodeId> {
+        let lacks = |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next));
+        cx.membership().into_iter().flat_map(raft::Membership::members).filter(lacks).collect()
+    }
+
+    /// Returns the members for which this leader waits before it raises the version.
+    pub(in crate::node) fn members_without_next_rules(&self, cx: &Context) -> Vec<NodeId> {
+        match self.deadline(cx).map(|_| self.next_rules(cx)) {
+            Some(Next::Waits(next)) => self.lacking(cx, &next),
+            Some(Next::None | Next::Ready(_)) | None => Vec::new(),
+        }
+    }
+
+    /// Checks that this leader may append commands. In a new cluster, it first activates the latest version that it can. A
+    /// binary without version 1 waits for that however long it takes.
+    pub(in crate::node) fn knows_version(&self, cx: &Context) -> bool {
+        self.own.versions().contains(&cx.cluster_state.version()) && !self.is_choosing_first_version(cx)
+    }
+
+    fn is_choosing_first_version(&self, cx: &Context) -> bool {
+        if !awaits_first_command(cx) || *self.own.versions().end() == 1 {
+            return false;
+        }
+        let last = self.ordered.as_ref().or(cx.cluster_state.rules());
+        let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
+        let is_recent =
+            |(since, _): (Instant, _)| cx.now < since + cx.election_timeout() * FIRST_VERSION_FACTOR;
+        let may_activate = cx.metadata().feature_level() >= SESSIONS_END || is_raising_first_level(cx);
+        has_next && may_activate && cx.leads_since.is_some_and(is_recent)
+    }
+
+    /// Checks that this binary supports the version that was active when a snapshot was taken.
+    pub(in crate::node) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
+        match ClusterState::rules_in(&snapshot.state) {
+            Ok(Some(in_force)) => self.own.check(&in_force),
+            Ok(None) if snapshot.at != BIRTH => self.own.check_replay(None),
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Part for BinaryVersions {
+    /// Returns the time at which this leader looks for the next version.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let has_next = cx.leads()
+            && cx.metadata().feature_level() >= SESSIONS_END
+            && self.own.is_ahead_of(cx.cluster_state.rules());
+        has_next.then_some(self.looks_at)
+    }
+
+    /// Puts the next version into force if all members support it, or asks those of which it is not known.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_none_or(|due| due > cx.now) {
+            return;
+        }
+        let is_urgent = self.is_choosing_first_version(cx);
+        self.looks_at =
+            cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout() };
+        // While a node is added, it must not miss the step.
+        if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
+            return;
+        }
+        match self.next_rules(cx) {
+            Next::None => {}
+            Next::Ready(next) => self.append_versions(cx, next),
+            Next::Waits(next) => {
+                for node in self.lacking(cx, &next) {
+                    self.send_introduction(cx, node, true);
+                }
+            }
+        }
+    }
+
+    /// Forgets the version that this node appended during an earlier leadership.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        (self.looks_at, self.ordered) = (cx.now, None);
+    }
+}
+
+#[cfg(test)]
+mod tests;
