@@ -3,6 +3,7 @@
 //! * Each layer imports only the layers below it, see [`LAYERS`].
 //! * No two modules of the library import each other, directly or in a cycle.
 //! * No part of a node can change another one.
+//! * Only `node::compat` knows a carrier, and the parts of a node never see a released input.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * Each file begins with a description of its purpose.
@@ -59,6 +60,20 @@ const BANNED_EVERYWHERE: &[(&str, &str)] = &[
     ("#[ignore", "a test that does not run tests nothing"),
     ("dbg!(", "remove it"),
 ];
+
+/// The marks and sentinel values of the carriers.
+const CARRIERS: &[&str] = &[
+    "node query",
+    "Tagged::",
+    "Said::",
+    "LeaderEpoch::new(u64::MAX)",
+    "Token::new(u64::MAX)",
+    "TopicId::new(0), number: 0",
+    "<< 62",
+];
+
+/// The released enums whose variants may be carriers.
+const RELEASED_INPUTS: &[&str] = &["Input::", "Message::", "Request::"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -331,6 +346,40 @@ fn no_part_of_a_node_can_change_another_one() {
         }
     }
     complain(&complaints);
+}
+
+/// Returns whether a line names a variant of one of [`RELEASED_INPUTS`], other than a message of Raft.
+fn names_released_input(line: &str) -> bool {
+    let mut paths = line.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
+    paths.any(|path| {
+        let path = path.trim_start_matches("crate::node::");
+        let variant = RELEASED_INPUTS.iter().find_map(|name| path.strip_prefix(name));
+        variant.is_some_and(|variant| variant.starts_with(char::is_uppercase) && variant != "Raft")
+    })
+}
+
+#[test]
+fn only_the_translating_module_knows_a_carrier() {
+    let is_in = |path: &Path, directory: &str| path.starts_with(root().join(directory));
+    let (mut complaints, mut found) = (Vec::new(), BTreeSet::new());
+    for (path, text) in all_sources().iter().filter(|(path, _)| is_in(path, "src") && !is_test(path)) {
+        // The segment log has marks of its own, which never leave the store.
+        if is_in(path, "src/storage") {
+            continue;
+        }
+        let is_part = is_in(path, "src/node") && !is_in(path, "src/node/api");
+        for (number, line) in code(text) {
+            let carriers = CARRIERS.iter().filter(|carrier| line.contains(**carrier));
+            if is_in(path, "src/node/compat") {
+                found.extend(carriers);
+            } else if carriers.count() > 0 || is_part && names_released_input(line) {
+                let instead = "use a variant of `node::protocol`, and translate it in `node::compat`";
+                complaints.push(format!("{}:{number}: {instead}", path.display()));
+            }
+        }
+    }
+    complain(&complaints);
+    assert_eq!(found, CARRIERS.iter().collect(), "the list of carriers is out of date");
 }
 
 #[test]

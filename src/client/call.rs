@@ -20,7 +20,7 @@ use crate::base::id::PeerName;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
-use crate::node::compat::rejection::carried;
+use crate::node::compat;
 use crate::node::{Rejection, Reply, Request};
 use crate::wire::REQUEST_BYTES_MAX;
 
@@ -201,7 +201,9 @@ impl Call {
             nodes.set_refused(false);
         }
         let (why, may_have_happened) = match outcome {
-            Ok(Reply::Rejected(rejection)) => return self.rejected(now, carried(rejection), address, nodes),
+            Ok(Reply::Rejected(rejection)) => {
+                return self.rejected(now, compat::rejection::decode(rejection), address, nodes);
+            }
             Ok(Reply::Unknown) => {
                 let why = "the node lost its leadership, or had no memory for the response";
                 (why.to_owned(), true)

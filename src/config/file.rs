@@ -18,7 +18,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::{Caller, Event, Reply, Request, compat};
+use crate::node::{Caller, Event, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
@@ -223,8 +223,8 @@ impl NodeFile {
             // The node starts anyway, because it reloads the files as soon as they are replaced.
             tracing::error!("no peer accepts the certificate of this node: {error}");
         }
-        let query = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
-        Ok((credentials, query.map(|query| Request::QueryStale { query: query.into() })))
+        let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
+        Ok((credentials, first_token.map(|bytes| Request::of_encoded(bytes.into()))))
     }
 }
 
@@ -313,7 +313,7 @@ async fn remember_members(node: Handle, file: NodeFile) {
 
 async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
-        let answer = if let Reply::Answer { answer, .. } = reply { compat::decode(&answer) } else { None };
+        let answer = reply.node_answer();
         if answer == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
             // An earlier process of this new cluster has ended before it could raise the level.
             let raise = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };

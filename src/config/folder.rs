@@ -18,7 +18,7 @@ use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::driver::{Folder as _, StorageError, SystemFolder};
 use crate::node::Caller;
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::quic::{Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings};
 use crate::storage::backup::check_restored;
 
@@ -216,7 +216,7 @@ impl NodeFolder {
             let (key, authority) = (token.public_key(), token.authority);
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
-            self.write(FIRST_TOKEN, compat::encode(&NodeRequest::Enroll(EnrollmentRequest::Change(create))))?;
+            self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
             self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
             self.complete(&lock, &text, &data).map(|()| token)
         };

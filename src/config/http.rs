@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::driver::{Handle, meter};
-use crate::node::compat::NodeRequest;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health};
 use crate::quic::bind_socket;
 use http_body_util::Full;
@@ -121,7 +121,7 @@ async fn answer(
 }
 
 async fn health(node: &Handle) -> Result<Health, String> {
-    match timeout(ANSWER_TIMEOUT, node.request(Caller::Operator, NodeRequest::Machine.into())).await {
+    match timeout(ANSWER_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
         Ok(reply) => {
             reply.as_ref().and_then(Health::of_reply).ok_or_else(|| "the node has stopped".to_owned())
         }

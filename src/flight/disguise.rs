@@ -23,7 +23,7 @@ use crate::base::primitives::to_u64;
 use crate::base::rng::Stream;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
-use crate::node::compat;
+use crate::node::compat::redaction;
 use crate::partition::records;
 
 /// Maximum size in bytes of records whose content is part of a digest. Longer ones count only with their length.
@@ -90,16 +90,11 @@ impl Hashes {
 
 impl Disguise for Hashes {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        // The replay has to answer an extension again.
-        if let Some(exchange) = compat::exchange::encode_again(bytes) {
-            return Cover::Long(exchange);
-        }
-        let (for_node, of_user) = compat::split(bytes);
-        Cover::Long([for_node, &self.fill(of_user)].concat().into())
+        Cover::Long(redaction::payload(bytes, |data| self.fill(data)))
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        let sealed = session::reseal(bytes, |command| self.fill(command));
+        let sealed = redaction::entry(bytes).or_else(|| session::reseal(bytes, |command| self.fill(command)));
         Cover::Long(sealed.unwrap_or_else(|| self.malformed(bytes)))
     }
 
@@ -164,7 +159,7 @@ fn length(bytes: &[u8]) -> [u8; 8] {
 impl Disguise for Digests {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // A replay has these bytes as they are, and cannot hash them.
-        let is_kept = matches!(self, Digests::Hashed(_)) && compat::is_extension(bytes);
+        let is_kept = matches!(self, Digests::Hashed(_)) && redaction::keeps_head(bytes);
         if is_kept { Digests::Disguised.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
     }
 

@@ -1,22 +1,18 @@
 //! Replaces the state machine of a recorded node during a replay.
 
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use core::time::Duration;
 
 use bytes::Bytes;
 
 use super::Step;
 use crate::application::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
 use crate::base::id::LogIndex;
-use crate::node::{Said, compat};
+use crate::node::compat::said::Playback;
 
 /// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
 #[derive(Debug, Default)]
 #[doc(alias = "Stub")]
-pub struct StandIn {
-    said: RefCell<VecDeque<Said>>,
-    missed: Cell<u64>,
-}
+pub struct StandIn(Playback);
 
 impl StandIn {
     /// Creates a state machine from the answers in these steps.
@@ -26,80 +22,44 @@ impl StandIn {
             Step::Said(said) => Some(said.clone()),
             Step::Input(..) | Step::Timeout(_) | Step::Output(_) | Step::Settled => None,
         });
-        StandIn { said: RefCell::new(said.collect()), missed: Cell::new(0) }
+        StandIn(Playback::new(said.collect()))
     }
 
     /// Returns the number of calls for which the recording had no answer.
     #[must_use]
     pub fn missed(&self) -> u64 {
-        self.missed.get()
-    }
-
-    fn next<T>(&self, pick: impl FnOnce(&Said) -> Option<T>) -> Option<T> {
-        let mut said = self.said.borrow_mut();
-        let picked = said.front().and_then(pick);
-        if picked.is_some() {
-            said.pop_front();
-        } else {
-            self.missed.set(self.missed.get() + 1);
-        }
-        picked
-    }
-
-    fn result(&self) -> Result<(), String> {
-        let result = |said: &Said| match said {
-            Said::Restored(result) => Some(result.clone()),
-            Said::Answer(_) | Said::State(_) => None,
-        };
-        self.next(result).unwrap_or(Ok(()))
-    }
-
-    /// Unwinds if the recorded call failed.
-    fn answer(&self) -> Bytes {
-        let failed = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::Restored(Err(_))));
-        if let Some(Said::Restored(Err(text))) = failed {
-            std::panic::resume_unwind(Box::new(text));
-        }
-        let answer = |said: &Said| match said {
-            Said::Answer(answer) => Some(answer.clone()),
-            Said::State(_) | Said::Restored(_) => None,
-        };
-        self.next(answer).unwrap_or_default()
+        self.0.missed()
     }
 }
 
 impl StateMachine for StandIn {
     fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
-        self.answer()
+        self.0.answer()
     }
 
     fn grows(&self, _command: &[u8]) -> bool {
-        !self.answer().is_empty()
+        self.0.grows()
     }
 
     fn query(&self, _query: &[u8]) -> Bytes {
-        self.answer()
+        self.0.answer()
     }
 
     /// Returns an empty answer for a query that was frozen, because the replay receives the recorded one as an input.
     fn freeze_query(&self, _context: &QueryContext, _query: &[u8]) -> Option<Frozen> {
-        self.said.borrow_mut().pop_front_if(|said| *said == Said::Restored(Ok(()))).map(|_| self.freeze())
+        self.0.is_frozen_query().then(|| self.freeze())
     }
 
-    fn next_deadline(&self) -> Option<core::time::Duration> {
-        compat::decode(&self.answer()).unwrap_or_default()
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0.deadline()
     }
 
     fn recorded_change(&self) -> Option<Bytes> {
-        Some(self.answer())
+        Some(self.0.answer())
     }
 
     fn snapshot(&self) -> Bytes {
-        let state = |said: &Said| match said {
-            Said::State(state) => Some(state.clone()),
-            Said::Answer(_) | Said::Restored(_) => None,
-        };
-        self.next(state).unwrap_or_default()
+        self.0.initial_state()
     }
 
     /// Returns an empty state, because the replay receives the recorded snapshot as an input.
@@ -108,19 +68,15 @@ impl StateMachine for StandIn {
     }
 
     fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
-        let panicked = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::State(_)));
-        if let Some(Said::State(text)) = panicked {
-            std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&text).into_owned()));
-        }
-        self.result().map_err(RestoreError)
+        self.0.restored()
     }
 
     fn recorded_verdict(&self) -> Option<Result<(), String>> {
-        Some(self.result())
+        Some(self.0.verdict().map_or(Ok(()), Err))
     }
 
     fn recorded_hashes(&self) -> Option<Hashes> {
-        Some(compat::decode(&self.answer()).unwrap_or_default())
+        Some(self.0.hashes())
     }
 }
 
@@ -128,6 +84,7 @@ impl StateMachine for StandIn {
 mod tests {
     use super::*;
     use crate::application::state_machine::catch_panic;
+    use crate::node::Said;
 
     #[test]
     fn recorded_query_panic_is_replayed_with_its_message() {

@@ -74,6 +74,7 @@ mod interface;
 mod membership;
 mod partitions;
 mod parts;
+pub(crate) mod protocol;
 mod recovery;
 mod requests;
 mod route;
@@ -84,9 +85,10 @@ mod upgrades;
 use core::fmt;
 
 use self::context::Context;
+use self::context::work::Work;
 use self::executor::host::Host;
-use self::partitions::repair::is_repair_read;
 use self::parts::state::State;
+use self::protocol::{Inbound, LocalInput};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::BootId;
 use crate::base::machine::Machine;
@@ -95,6 +97,7 @@ use crate::base::time::Instant;
 use crate::formation::{self, Formation};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
+pub use self::api::Said;
 pub use self::api::config::{Config, Gossip, Limits, Partitioning};
 pub use self::api::job::{BackgroundJob, Job};
 pub use self::api::start_error::{LimitError, StartError};
@@ -107,7 +110,6 @@ pub use self::api::{
 };
 #[cfg(feature = "driver-core")]
 pub(crate) use self::executor::host::Signal;
-pub use self::executor::tap::Said;
 pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
@@ -327,71 +329,36 @@ impl<S: StateMachine> Node<S> {
             raft.begin_turn();
         }
     }
-}
 
-impl<S: StateMachine> Machine for Node<S> {
-    type Input = Input;
-    type Output = Output;
-
-    fn handle(&mut self, now: Instant, input: Input) {
+    /// Handles one input.
+    fn step(&mut self, now: Instant, inbound: Inbound) {
         self.note_time(now);
-        if let Some(sender) = input.announced_sender() {
-            return self.cx.access.sender = Some(sender.into());
+        if let Inbound::Local(input @ LocalInput::Sender(_)) = inbound {
+            return self.handle_local(input);
         }
         if self.halted.is_some() {
-            if let Input::Request { id, .. } = input {
+            if let Inbound::Request { id, .. } = inbound {
                 self.cx.refuse_request(id, Rejection::Halted);
             }
             return;
         }
         // The driver reports an unreachable node while it carries out the outputs of a step. With new budgets for each
         // report, the step would go on until nothing is left to send.
-        if !matches!(input, Input::Unreachable(_)) {
+        if !matches!(inbound, Inbound::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }
         let standing = self.cx.standing();
-        let Node { cx, state, .. } = self;
-        match input {
-            Input::Link { name, state: link } => self.handle_link(name, link),
-            Input::Message { from, message } => self.handle_message(from, message),
-            Input::Unreachable(node) => {
-                cx.stats.unreachable += 1;
-                self.handle_unreachable(node);
-            }
-            Input::WallClock(wall) => {
-                state.replica_host.note_wall_clock(cx.now, wall);
-                state.gossiping.note_wall_clock(cx, wall);
-            }
-            Input::Gossip(input) => self.handle_gossip(input),
-            Input::Leave => state.each(|part| part.handle_leave(cx)),
-            Input::Written(id) => self.handle_written(id),
-            Input::Read { id, batches } if is_repair_read(id) => {
-                state.repair.handle_read(cx, id, Ok(batches))
-            }
-            Input::ReadFailed { id, reason } if is_repair_read(id) => {
-                state.repair.handle_read(cx, id, Err(reason))
-            }
-            Input::Read { id, batches } => state.replica_host.handle_read(id, batches),
-            Input::ReadFailed { id, reason } => {
-                if let Some(position) = state.replica_host.handle_unreadable(id) {
-                    state.repair.handle_damage(cx, position, reason);
-                }
-            }
-            Input::SnapshotBuilt(state) => self.snapshot_built(state),
-            Input::SnapshotSaved => self.snapshot_saved(),
-            Input::SnapshotFailed { reason } => {
-                if let Err(halt) = state.snapshots.handle_failed(cx, reason) {
-                    self.halt(halt);
-                }
-            }
-            Input::WriteFailed { id, reason } => self.halt(Halt::WriteFailed { id, reason }),
-            Input::Request { id, from, request } => self.handle_request(id, from, request),
+        match inbound {
+            Inbound::Message { from, message } => self.handle_message(from, message),
+            Inbound::Request { id, from, request } => self.handle_request(id, from, request),
+            Inbound::Local(input) => self.handle_local(input),
+            Inbound::JobDone(result) => self.handle_job_result(result),
         }
         self.route_standing(standing);
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
+    fn fire_timers(&mut self, now: Instant) {
         self.note_time(now);
         if self.halted.is_some() {
             return;
@@ -414,7 +381,7 @@ impl<S: StateMachine> Machine for Node<S> {
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn next_output(&mut self) -> Option<Output> {
         if self.cx.is_on_disk && !self.cx.is_offloaded && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
@@ -431,7 +398,15 @@ impl<S: StateMachine> Machine for Node<S> {
         self.cx.outputs.pop_front()
     }
 
-    fn deadline(&self) -> Option<Instant> {
+    /// Takes the next background job that does not need the state machine.
+    fn take_work(&mut self) -> Option<Work> {
+        self.state.control.has_helper = true;
+        let work = self.cx.jobs.background.pop_front();
+        let work = work.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
+        work.or_else(|| self.state.control.take_search(&self.cx))
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
         if self.halted.is_some() {
             return None;
         }

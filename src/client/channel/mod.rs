@@ -15,7 +15,7 @@ use crate::base::id::ClusterId;
 use crate::base::primitives::saturating_u32;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
-use crate::node::compat::exchange::Direction;
+use crate::node::protocol::request::Direction;
 use crate::node::{Rejection, Reply, Request};
 use crate::partition::replicas::exchange::{
     Addressed, Exchange, Exchanged, MailboxId, bytes_of, questions_max,

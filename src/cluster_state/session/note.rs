@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, Record};
 use crate::application::access;
-use crate::application::state_machine::{Hashes, Rules, RulesInForce};
+use crate::application::state_machine::{Hashes, RulesInForce};
 use crate::base::codec;
 use crate::base::id::{ClusterId, LogIndex, NodeId};
 use crate::cluster_state::enrollment;
@@ -32,34 +32,25 @@ pub(crate) enum ControlEntry {
         /// The hashes that it computed.
         hashes: Hashes,
     },
-    /// Tells another node which state machine this node runs. Never stored in the log.
-    Introduction {
-        /// The name and versions that the binary supports.
-        rules: Rules,
-        /// Whether the other node is asked to introduce itself, too.
-        asks: bool,
-    },
+    Reserved3(Reserved),
     /// A change of the join tokens or their admissions.
     Enroll(Box<enrollment::Change>),
     /// The deadline of the leader's state machine has passed. Needs feature level [`TIMERS`](super::TIMERS).
     Timer,
     /// All nodes hash their states here, however large they are. Needs feature level [`TIMERS`](super::TIMERS).
     Audit,
-    /// Tells the leader that this node's state machine is behind. Never stored in the log.
-    Behind,
-    /// Follows the introduction of a founder, with the hash of its initial state. Never stored in the log.
-    InitialState(u64),
+    Reserved7(Reserved),
+    Reserved8(Reserved),
     /// Gives the cluster this ID, unless it has one. Needs feature level 5.
     Identify(ClusterId),
     /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
     Access(Box<access::Change>),
-    /// Tells a follower that this node leads an older cluster of the same name. Never stored in the log.
-    OlderCluster {
-        node: NodeId,
-        /// Whether the verdict lasts until a restart. Otherwise the leader repeats it for as long as it holds.
-        is_final: bool,
-    },
+    Reserved11(Reserved),
 }
+
+/// Holds the number of a variant that releases use for something other than a log entry. It has no value.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Reserved {}
 
 impl ControlEntry {
     /// Encodes the entry that a leader appends at `time`.

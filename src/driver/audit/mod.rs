@@ -12,14 +12,16 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 
+use crate::application::access::PolicyError;
 use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
 use crate::cluster_state::session::Proposal;
 use crate::node::backup::data::ExportRequest;
-use crate::node::compat::exchange::Direction;
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::Direction;
+use crate::node::protocol::request::NodeRequest;
+use crate::node::protocol::request::RemoteRequest;
 use crate::node::{Caller, Rank, Rejection, Reply, Request};
 use crate::partition::metadata::Command;
 
@@ -236,10 +238,8 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
         Reply::Unknown => "unknown".to_owned(),
         Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => failed(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
-        Reply::Answer { answer, .. } if kind == Logged::PolicyChange => {
-            failed(&compat::decode::<crate::application::access::PolicyError>(answer)?)
-        }
-        Reply::Answer { answer, .. } if kind == Logged::Enrollment => match compat::decode(answer)? {
+        Reply::Answer { .. } if kind == Logged::PolicyChange => failed(&reply.node_answer::<PolicyError>()?),
+        Reply::Answer { .. } if kind == Logged::Enrollment => match reply.node_answer()? {
             EnrollmentResponse::NeedsProof => return None,
             EnrollmentResponse::Pending => "pending".to_owned(),
             EnrollmentResponse::Refused(refusal) => failed(&refusal),
@@ -266,21 +266,23 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
             }
             other => privileged(text(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
         },
-        Request::QueryStale { .. } if request.is_of_records() => {
-            let exchange =
-                (request.direction() == Some(Direction::Read)).then(|| request.exchange()).flatten();
-            let deletions = exchange.iter().flat_map(|exchange| exchange.deletions());
-            let deletions: Vec<_> =
-                deletions.map(|(id, offset)| format!("partition {id} before {offset}")).collect();
-            if deletions.is_empty() {
-                ordinary("records")
-            } else {
-                privileged(format!("trim {}", deletions.join(", ")))
+        // An exchange of producers is large, and the node refuses one with a deletion.
+        Request::QueryStale { .. } if request.direction() == Some(Direction::Write) => ordinary("records"),
+        Request::QueryStale { .. } => match RemoteRequest::from(request.clone()) {
+            RemoteRequest::Exchange(_, exchange) => {
+                let deletions =
+                    exchange.deletions().map(|(id, offset)| format!("partition {id} before {offset}"));
+                let deletions: Vec<_> = deletions.collect();
+                if deletions.is_empty() {
+                    ordinary("records")
+                } else {
+                    privileged(format!("trim {}", deletions.join(", ")))
+                }
             }
-        }
-        Request::QueryStale { .. } => {
-            NodeRequest::of(request).flatten().map_or(ordinary("query"), describe_extension)
-        }
+            RemoteRequest::Node(request) => describe_node_request(request),
+            RemoteRequest::Illegal => ordinary("internal request"),
+            _ => ordinary("query"),
+        },
         Request::Query { .. } => ordinary("query"),
         Request::Ask { .. } => ordinary("records"),
         Request::Status | Request::Members | Request::Explain { .. } => ordinary("status"),
@@ -296,10 +298,9 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "no caller may send the others")]
-fn describe_extension(request: NodeRequest) -> (Cow<'static, str>, Logged) {
+fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
     match request {
-        NodeRequest::Machine | NodeRequest::Applied(_) => ("status".into(), Logged::Nothing),
+        NodeRequest::Health | NodeRequest::AwaitApplied(_) => ("status".into(), Logged::Nothing),
         NodeRequest::Snapshot => ("take a snapshot".into(), Logged::Plain),
         NodeRequest::ScrubRate(rate) => {
             (format!("limit the scrub to {rate} bytes per second").into(), Logged::Plain)
@@ -313,7 +314,6 @@ fn describe_extension(request: NodeRequest) -> (Cow<'static, str>, Logged) {
             ("read the joins".into(), Logged::Nothing)
         }
         NodeRequest::Enroll(order) => (describe_enrollment(order).into(), Logged::Enrollment),
-        _ => ("internal request".into(), Logged::Nothing),
     }
 }
 

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
-use crate::node::compat::{self, NodeRequest};
 use crate::node::{Caller, Input, Node, Query, Reply, Signal};
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
@@ -91,8 +90,7 @@ impl HeldQueries {
     pub fn take_due(&mut self) -> Vec<Input> {
         let turn = self.due.len().min(Knob::WatchesPerStep.or(ANSWERED_AT_ONCE));
         let input = |(WaitingQuery { id, query, .. }, seen)| {
-            let request = compat::with_data(&NodeRequest::Again(seen, *query.sender), &query.bytes);
-            Some(Input::Request { id, from: self.own?, request })
+            Some(Input::again(id, self.own?, seen, *query.sender, &query.bytes))
         };
         self.due.drain(..turn).filter_map(input).collect()
     }

@@ -24,8 +24,7 @@ use crate::base::codec;
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
-use crate::node::compat::StateMessage;
-use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
+use crate::node::{Image, Input, Node, Output, Said};
 
 /// A [`Step`] in the form in which the ring stores it.
 #[derive(Deserialize, Serialize)]
@@ -163,7 +162,7 @@ impl Ring {
 
     /// Records an input. Call this before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
-        self.has_received |= matches!(input, Input::Message { message: Message::Transfer(part @ SnapshotMessage::Part { .. }), .. } if StateMessage::of(part).is_none());
+        self.has_received |= matches!(input, Input::Message { message, .. } if message.is_snapshot_chunk());
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };

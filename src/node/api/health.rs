@@ -8,7 +8,6 @@ use super::problem::Problem;
 use super::status::NotReady;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
-use crate::node::compat::Fields;
 
 /// The health of a node, as returned by [`Node::health`](crate::node::Node::health).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -86,61 +85,5 @@ impl Health {
             )
         });
         large.into_iter().chain(unreadable).chain(damaged).collect()
-    }
-
-    pub(crate) fn to_fields(&self) -> Fields {
-        let as_text = self.ready.as_ref().map_err(ToString::to_string);
-        let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
-        let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
-        let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
-        let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
-        let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
-        fields.with(&problems).with(&self.write_time).with(&self.pending_joins).with(&self.integrity)
-    }
-
-    #[cfg(any(test, feature = "quic-core"))]
-    pub(crate) fn from_fields(fields: &Fields) -> Option<Health> {
-        let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
-        let problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
-        let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
-        Some(Health {
-            ready: fields.field(0).or_else(from_text)?,
-            unreadable_state: fields.field(2)?,
-            apply_lag: fields.field(3).unwrap_or_default(),
-            state_bytes: fields.field(4).unwrap_or_default(),
-            is_state_near_limit: fields.field(5).unwrap_or_default(),
-            state_bytes_fetched: fields.field(6).unwrap_or_default(),
-            state_bytes_sent: fields.field(7).unwrap_or_default(),
-            problems: problems.into_iter().filter_map(problem).collect(),
-            write_time: fields.field(9).unwrap_or_default(),
-            pending_joins: fields.field(10).unwrap_or_default(),
-            integrity: fields.field(11).unwrap_or_default(),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unknown_not_ready_reason_is_decoded_as_text() {
-        let health = Health {
-            ready: Err(NotReady::Behind(3)),
-            unreadable_state: Some(LogIndex::new(7)),
-            apply_lag: Duration::from_secs(2),
-            state_bytes: 9,
-            is_state_near_limit: true,
-            state_bytes_fetched: Some(5),
-            state_bytes_sent: 6,
-            problems: vec![Problem::DiskSlow(Duration::from_secs(1))],
-            write_time: Duration::from_secs(1),
-            pending_joins: Vec::new(),
-            integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
-        };
-        assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
-        let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));
-        let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>);
-        assert_eq!(Health::from_fields(&later).unwrap().ready, Err(NotReady::Other("it is busy".into())));
     }
 }

@@ -6,7 +6,9 @@ mod io;
 pub(super) mod job;
 mod message;
 mod problem;
+mod rejection;
 mod request;
+mod said;
 pub(super) mod start_error;
 pub(super) mod stats;
 mod status;
@@ -15,8 +17,9 @@ pub use self::health::{Health, Integrity};
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
 pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, SnapshotMeta};
 pub use self::problem::Problem;
-pub(crate) use self::request::rejection;
-pub use self::request::{Caller, Rejection, Reply, Request};
+pub use self::rejection::Rejection;
+pub use self::request::{Caller, Reply, Request};
+pub use self::said::Said;
 pub use self::status::{
     GossipMember, GossipStatus, Halt, LinkState, MemberStatus, Members, NotReady, Outdated, Part, PeerStatus,
     RaftStatus, StateMachineFailure, Status,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::rejection::Rejection;
 use super::status::{Members, Status};
-use crate::application::access::Denial;
 pub use crate::application::access::principal::Caller;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
 use crate::base::payload;
@@ -12,7 +12,7 @@ use crate::cluster_state::session::Proposal;
 use crate::partition::controller::Explanation;
 use crate::partition::metadata::{self, Command, Outcome};
 use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
-use crate::raft::{ChangeError, Entry, Position, Step};
+use crate::raft::{Entry, Position, Step};
 
 /// A request to a node. The node responds with one [`Reply`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -105,6 +105,13 @@ pub enum Request {
     Record,
 }
 
+impl Request {
+    /// Creates a request that proposes a change of the cluster metadata.
+    pub(crate) fn metadata(command: Command) -> Request {
+        Request::Propose(Proposal::Metadata(Box::new(command)))
+    }
+}
+
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Reply {
@@ -117,7 +124,7 @@ pub enum Reply {
         answer: Bytes,
     },
     /// The request had no effect and never will have, so it is safe to retry.
-    Rejected(#[serde(with = "rejection")] Rejection),
+    Rejected(#[serde(with = "crate::node::compat::rejection")] Rejection),
     /// The outcome is unknown: the command may or may not take effect.
     ///
     /// A retry may apply it twice, unless the command belongs to a session.
@@ -227,192 +234,3 @@ impl Reply {
 
 /// Approximate number of bytes that describe one member in a status.
 const MEMBER_BYTES: usize = 64;
-
-/// The reason why a node rejected a request. A rejected request has no effect.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum Rejection {
-    /// This node is not the leader. Send the request to the leader.
-    #[error("this node is not the leader{}", leader_hint(.leader, .address))]
-    NotLeader {
-        /// ID of the leader, if known.
-        leader: Option<NodeId>,
-        /// Address of the leader, if known.
-        address: Option<PeerName>,
-    },
-    /// The node applies backpressure because it has too many requests in flight. Retry after a short delay.
-    #[error("too many requests are in progress on this node; retry in a moment")]
-    Busy,
-    /// The command exceeds [`Limits::command_bytes_max`](crate::node::Limits::command_bytes_max). Send a smaller one.
-    #[error("the command has {length} bytes, which is larger than the limit of {limit} bytes")]
-    TooLarge {
-        /// Length of the command in bytes.
-        length: u64,
-        /// Maximum length in bytes.
-        limit: u64,
-    },
-    /// The command is empty.
-    #[error("the command is empty; send at least one byte")]
-    Empty,
-    /// The node has not bootstrapped or joined a cluster yet. Retry later.
-    #[error("the cluster has not formed yet")]
-    NotFormed,
-    /// This node has halted and needs an operator. Send the request to another node.
-    #[error("this node has halted; send the request to another node")]
-    Halted,
-    /// The node could not confirm in time that its state is current, because it cannot reach a quorum. Retry.
-    #[error("the read was not confirmed by a quorum in time; retry the read")]
-    Unconfirmed,
-    /// The caller's certificate does not allow this request. Use an operator's certificate.
-    #[error(
-        "this certificate does not allow the request; use an operator's certificate (`--operator` in the CLI)"
-    )]
-    Forbidden,
-    /// The membership change is invalid, or another one is in progress.
-    #[error("{0}")]
-    Change(#[from] ChangeError),
-    /// The live voters are not a quorum of the old or of the new membership, so the change would stall the cluster.
-    ///
-    /// Start or repair members first.
-    #[error(
-        "the live voters would not form a quorum before or after the change; start or repair members first"
-    )]
-    #[doc(alias = "NoQuorum")]
-    NoMajority,
-    /// The learner is down or lagging, so promoting it would reduce availability. Start it, or let it catch up.
-    #[error("node {0} is down or has not caught up with the log yet; start it, or wait")]
-    NotCaughtUp(NodeId),
-    /// The leader is transferring leadership. Retry after a short delay.
-    ///
-    /// A leader does that when it shuts down gracefully, and before a change that demotes or removes it.
-    #[error("the leader is transferring leadership; retry in a moment")]
-    #[doc(alias = "TransferringLeadership")]
-    HandingOver,
-    /// Leadership cannot be transferred, because no suitable voter is up.
-    #[error("cannot transfer leadership: no other voter that could become the leader is up")]
-    NoSuccessor,
-    /// The leadership transfer timed out, and this node is still the leader.
-    #[error("the leadership transfer timed out; this node is still the leader")]
-    #[doc(alias = "LeadershipTransferTimeout")]
-    StillLeads,
-    /// The node has discarded the metadata commands after the requested index. Fetch a full copy of the metadata.
-    #[error("the metadata index is too old; fetch a full copy")]
-    #[doc(alias = "Compacted")]
-    Forgotten,
-    /// Partitioning is disabled on this node. Enable it in the node's configuration.
-    #[error(
-        "partitioning is off on this node; add a `cluster.partitioning` section to its configuration file"
-    )]
-    NoPartitions,
-    /// The feature level cannot be raised, because this member has not registered its support for the new level.
-    ///
-    /// Wait until the member registers, or remove it.
-    #[error(
-        "member {0} has not registered, so its supported features are unknown; wait until it registers, or remove it"
-    )]
-    Unregistered(NodeId),
-    /// The flight recording was not written. Enable the flight recorder, or free space in its directory.
-    #[error("the flight recording was not written: {0}")]
-    NotRecorded(String),
-    /// Split brain: an older cluster of the same name exists, so this cluster accepts no writes.
-    ///
-    /// Stop one of the two clusters. [`Request::Status`] returns the details.
-    #[error(
-        "node {member} belongs to an older cluster of the same name, so this cluster accepts no writes; stop one of the two"
-    )]
-    #[doc(alias = "SplitBrain")]
-    YoungerCluster {
-        /// A member of the older cluster.
-        member: NodeId,
-    },
-    /// The leader's disk is full, and the command would grow the state. Delete data, or free disk space.
-    #[error(
-        "the leader's disk is full, so it only accepts deletions; delete keys or topics, or free some space"
-    )]
-    DiskFull,
-    /// The state machine panicked on this query, with this message.
-    ///
-    /// The node keeps running. Do not retry, because the query would panic on every node.
-    #[error("the state machine panicked on this query: {0}; correct the query or the state machine")]
-    QueryPanicked(String),
-    /// The caller lacks a [permission](crate::access), or is revoked or removed. Contains the reason.
-    #[error("access denied: {0}")]
-    #[doc(alias = "PermissionDenied")]
-    Denied(String),
-    /// The change would remove a running node that has the only complete copy of a partition. Names the node and the partition.
-    ///
-    /// Drain the node first, or delete the topic. A node that is down can always be removed.
-    #[error("the removal would lose records: {0}")]
-    OnlyCopy(String),
-}
-
-impl From<Denial> for Rejection {
-    fn from(denial: Denial) -> Rejection {
-        Rejection::Denied(denial.to_string())
-    }
-}
-
-fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
-    match (leader, address) {
-        (Some(leader), Some(address)) => format!("; send the request to node {leader} at {address}"),
-        (Some(leader), None) => format!("; send the request to node {leader}"),
-        (None, _) => ", and no leader is known; retry in a moment".to_owned(),
-    }
-}
-
-/// Encodes a [`Rejection`] so that every released client can decode it. For serde's `with`.
-pub(crate) mod rejection {
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
-
-    use super::Rejection;
-    use crate::base::payload;
-
-    const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
-    const DENIED: &str = "access denied: ";
-    const ONLY_COPY: &str = "the removal would lose records: ";
-
-    /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
-    pub(in crate::node) fn disk_full() -> Rejection {
-        Rejection::NotRecorded(Rejection::DiskFull.to_string())
-    }
-
-    /// Returns the rejection that a released variant carries, or else that variant.
-    pub(crate) fn carried(rejection: Rejection) -> Rejection {
-        let Rejection::NotRecorded(text) = &rejection else { return rejection };
-        if let Some(text) = text.strip_prefix(QUERY_PANICKED) {
-            Rejection::QueryPanicked(text.to_owned())
-        } else if let Some(text) = text.strip_prefix(DENIED) {
-            Rejection::Denied(text.to_owned())
-        } else if let Some(text) = text.strip_prefix(ONLY_COPY) {
-            Rejection::OnlyCopy(text.to_owned())
-        } else if rejection == disk_full() {
-            Rejection::DiskFull
-        } else {
-            rejection
-        }
-    }
-
-    pub(in crate::node) fn serialize<S: Serializer>(
-        rejection: &Rejection,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        let (prefix, text) = if let Rejection::QueryPanicked(text) = rejection {
-            (QUERY_PANICKED, text)
-        } else if let Rejection::Denied(text) = rejection {
-            (DENIED, text)
-        } else if let Rejection::OnlyCopy(text) = rejection {
-            (ONLY_COPY, text)
-        } else {
-            return rejection.serialize(serializer);
-        };
-        Rejection::NotRecorded(format!("{prefix}{}", payload::shown(text))).serialize(serializer)
-    }
-
-    pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Rejection, D::Error> {
-        // A follower passes the carrier of a full disk on as it is, because its client may be of an earlier release.
-        let rejection = Rejection::deserialize(deserializer)?;
-        Ok(if rejection == disk_full() { rejection } else { carried(rejection) })
-    }
-}

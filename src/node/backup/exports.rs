@@ -23,12 +23,12 @@ use crate::base::codec;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::{lock, to_usize};
 use crate::base::time::Instant;
-use crate::node::api::job::{BackgroundJob, Work};
-use crate::node::compat::{self, NodeRequest};
+use crate::node::Rejection;
 use crate::node::context::Context;
+use crate::node::context::work::Work;
 use crate::node::parts::Part;
-use crate::node::requests::origin::Origin;
-use crate::node::{Rejection, Reply};
+use crate::node::protocol::job::JobResult;
+use crate::node::protocol::request::NodeReply;
 use crate::raft::Position;
 
 /// Maximum number of exports at a time. Each one can hold a snapshot that the node has replaced.
@@ -76,7 +76,7 @@ impl Exports {
             }
             (ExportRequest::Read(_) | ExportRequest::End, _) => {
                 self.release(cx, key);
-                answer(cx, id, key, (ExportResult::Released, &[]));
+                answer(cx, id, key, ExportResult::Released, &[]);
             }
         }
     }
@@ -111,7 +111,7 @@ impl Exports {
         session.used = cx.now;
         match result {
             ExportResult::Opened => match pin(cx, key, session) {
-                Some(source) => answer(cx, id, key, (result, &codec::encode(&source))),
+                Some(source) => answer(cx, id, key, result, &codec::encode(&source)),
                 None => {
                     self.release(cx, key);
                     cx.refuse_request(id, Rejection::Busy);
@@ -121,7 +121,7 @@ impl Exports {
             ExportResult::Fragment { .. }
             | ExportResult::Complete
             | ExportResult::Released
-            | ExportResult::Failed => answer(cx, id, key, (result, data)),
+            | ExportResult::Failed => answer(cx, id, key, result, data),
         }
     }
 
@@ -163,19 +163,18 @@ fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
     Some(source)
 }
 
-fn answer(cx: &mut Context, id: RequestId, key: u64, (result, data): (ExportResult, &[u8])) {
-    let answer = compat::encode_with_data(&NodeRequest::Exported(key, result), data);
-    cx.reply(id, Reply::Answer { applied: cx.applied, answer });
+fn answer(cx: &mut Context, id: RequestId, key: u64, result: ExportResult, data: &[u8]) {
+    let reply = cx.node_reply(&NodeReply::Exported { key, result, data });
+    cx.reply(id, reply);
 }
 
 fn run(cx: &mut Context, key: u64, work: impl FnOnce(&mut Export) -> (ExportResult, Bytes) + Send + 'static) {
     let export = Arc::clone(cx.jobs.exports.entry(key).or_default());
-    let not_run = compat::with_data(&NodeRequest::Exported(key, ExportResult::NotNow), &[]);
-    let work = Work::once(not_run, move |_| {
+    let not_run = JobResult::Exported { key, result: ExportResult::NotNow, data: Bytes::new() };
+    cx.jobs.background.push_back(Work::on_copy(not_run, move || {
         let (result, data) = work(&mut lock(&export));
-        compat::with_data(&NodeRequest::Exported(key, result), &data)
-    });
-    cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+        JobResult::Exported { key, result, data }
+    }));
 }
 
 impl Part for Exports {

@@ -4,6 +4,7 @@
 
 mod outputs;
 mod peers;
+pub(super) mod work;
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -17,7 +18,7 @@ use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
 use crate::application::access::ACCESS_CONTROL;
-use crate::base::id::{BootId, LogIndex, NodeId, Term, Token};
+use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
@@ -27,9 +28,6 @@ use crate::formation::Formation;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
 use crate::raft::{self, Raft, Refusal, Role, Snapshot};
 use crate::swim::Swim;
-
-/// Token of a member that an operator has added and that has not announced itself yet.
-pub(super) const UNCLAIMED: Token = Token::new(u64::MAX);
 
 /// Shared state of a node. In an image, `R` is the image of Raft, and there are no jobs.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -2,10 +2,14 @@
 
 use core::time::Duration;
 
-use super::{Context, UNCLAIMED};
-use crate::base::id::{NodeId, PeerName, RequestId, Token};
+use super::Context;
+use crate::base::id::Token;
+use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::node::compat;
 use crate::node::gate::OutboundMessage;
-use crate::node::{CallId, Event, Message, Notice, Output, Peer, Rejection, Reply};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::NodeReply;
+use crate::node::{CallId, Event, Notice, Output, Peer, Rejection, Reply};
 use crate::raft;
 
 /// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
@@ -15,21 +19,26 @@ const PARTS_PER_STEP: u64 = 4;
 
 impl Context {
     /// Sends a message that depends on no write.
-    pub(in crate::node) fn send_to(&mut self, node: NodeId, message: Message) {
-        self.send_when_durable(OutboundMessage { to: Peer::Node(node), message }, None);
+    pub(in crate::node) fn send_to(&mut self, node: NodeId, message: PeerMessage) {
+        self.send_when_durable(Peer::Node(node), message, None);
     }
 
     pub(in crate::node) fn send_when_durable(
         &mut self,
-        outbound: OutboundMessage,
+        to: Peer,
+        message: PeerMessage,
         after: Option<raft::ReadyNumber>,
     ) {
         let held_before = self.gate.held();
-        if let Some(outbound) = self.gate.send_when_durable(outbound, after) {
+        if let Some(outbound) = self.gate.send_when_durable(self.encode(to, message), after) {
             self.send(outbound);
         } else {
             self.stats.held += u64::from(self.gate.held() > held_before);
         }
+    }
+
+    fn encode(&self, to: Peer, message: PeerMessage) -> OutboundMessage {
+        OutboundMessage { to, message: compat::message::encode(message, self.config.id, self.boot) }
     }
 
     pub(in crate::node) fn send(&mut self, outbound: OutboundMessage) {
@@ -38,12 +47,15 @@ impl Context {
     }
 
     pub(in crate::node) fn notify(&mut self, to: NodeId, token: Token, notice: Notice) {
-        self.send_to(to, Message::Notice { to, token, notice });
+        self.send_to(to, PeerMessage::Notice { to, token: Some(token), notice });
     }
 
     /// Sends a member the address of another node, whether that is the leader or not.
     pub(in crate::node) fn tell_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
-        self.notify(to, UNCLAIMED, Notice::Ask { leader: node, address });
+        self.send_to(
+            to,
+            PeerMessage::Notice { to, token: None, notice: Notice::Ask { leader: node, address } },
+        );
     }
 
     /// Notifies a removed node, as soon as this one knows durably that the removal is committed.
@@ -51,7 +63,7 @@ impl Context {
     /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
     /// would need its vote to elect a leader, and never have one again.
     pub(in crate::node) fn dismiss(&mut self, node: NodeId) {
-        let outbound = OutboundMessage { to: Peer::Node(node), message: Message::Dismissed { node } };
+        let outbound = self.encode(Peer::Node(node), PeerMessage::Dismissed { node });
         if let Some(outbound) = self.gate.send_when_commit_is_durable(outbound) {
             self.send(outbound);
         }
@@ -88,6 +100,11 @@ impl Context {
         self.outputs.push_back(Output::Reply { id, reply });
     }
 
+    /// Encodes a reply that [`Reply`] has no variant for.
+    pub(in crate::node) fn node_reply(&self, reply: &NodeReply<'_>) -> Reply {
+        compat::reply::encode(reply, self.applied)
+    }
+
     pub(in crate::node) fn refuse_request(&mut self, id: RequestId, rejection: Rejection) {
         let reply = self.reject(rejection);
         self.reply(id, reply);
@@ -95,7 +112,7 @@ impl Context {
 
     pub(in crate::node) fn reject(&mut self, rejection: Rejection) -> Reply {
         self.stats.rejected += 1;
-        Reply::Rejected(rejection)
+        Reply::Rejected(compat::rejection::encode(rejection, self.metadata().feature_level()))
     }
 
     pub(in crate::node) fn unknown(&mut self) -> Reply {

@@ -20,12 +20,11 @@ use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ControlEntry, TIMERS};
 use crate::node::Event;
-use crate::node::api::job::{BackgroundJob, Work};
-use crate::node::compat::NodeRequest;
 use crate::node::context::Context;
+use crate::node::context::work::Work;
 use crate::node::executor::calls;
 use crate::node::parts::Part;
-use crate::node::requests::origin::Origin;
+use crate::node::protocol::job::{JobResult, StateDigest};
 use crate::node::snapshots::read_back;
 use crate::raft;
 
@@ -117,25 +116,24 @@ impl Audits {
             let state = read_back::encode(|| frozen.write())?;
             read_back::verify(verifier, version, &state)?;
             let (of_rows, size) = rows.map_or(Ok((0, 0)), |hash| hash()).map_err(RestoreError)?;
-            Ok::<_, RestoreError>((xxh3_64(&state) ^ of_rows, state.len(), size))
+            Ok::<_, RestoreError>(StateDigest {
+                hash: xxh3_64(&state) ^ of_rows,
+                length: state.len(),
+                row_bytes: size,
+            })
         };
-        let failed = NodeRequest::Audited(None).into();
-        let work = Work::once(failed, move |_| NodeRequest::Audited(hash().ok()).into());
-        cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+        let work = Work::on_copy(JobResult::Audited(None), move || JobResult::Audited(hash().ok()));
+        cx.jobs.background.push_back(work);
     }
 
     /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
-    pub(in crate::node) fn end(
-        &mut self,
-        cx: &mut Context,
-        found: Option<(u64, usize, u64)>,
-    ) -> Option<LogIndex> {
+    pub(in crate::node) fn end(&mut self, cx: &mut Context, found: Option<StateDigest>) -> Option<LogIndex> {
         let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
-        (audit.is_running, audit.ours) = (false, found.map(|(hash, ..)| hash));
+        (audit.is_running, audit.ours) = (false, found.map(|digest| digest.hash));
         let at = audit.at;
-        if let Some((_, length, rows)) = found {
-            self.rows = rows;
-            self.note_length(cx, length);
+        if let Some(digest) = found {
+            self.rows = digest.row_bytes;
+            self.note_length(cx, digest.length);
         }
         Some(at)
     }

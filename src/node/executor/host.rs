@@ -3,7 +3,7 @@
 //! Each method returns the next result of the last task if there is one, and otherwise calls the state machine. In both
 //! cases it passes the value to the flight recorder, in the form in which [`StandIn`](crate::flight::StandIn) expects it.
 
-use core::cell::OnceCell;
+use core::cell::{Cell, OnceCell};
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,9 +19,8 @@ use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
 use crate::cluster_state::ledger::{ClusterState, Effect};
-use crate::node::api::job::Work;
-use crate::node::compat::encode;
-use crate::node::executor::tap::{Said, StateMachineTap};
+use crate::node::compat::said::Tap;
+use crate::node::context::work::Work;
 
 /// What a driver that holds back waiting queries has to know. No output of the node depends on it.
 #[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]
@@ -57,7 +56,9 @@ pub(in crate::node) struct Host<S> {
     /// Whether the driver holds back waiting queries, and whether it holds any now.
     pub(in crate::node) holds: (bool, bool),
     pub(in crate::node) signals: VecDeque<Signal>,
-    pub(in crate::node) tap: StateMachineTap,
+    pub(in crate::node) tap: Tap,
+    /// Whether a call whose panic the node does not catch has not returned yet.
+    pub(in crate::node) is_in_call: Cell<bool>,
 }
 
 impl<S> Host<S> {
@@ -73,7 +74,8 @@ impl<S> Host<S> {
             is_replaced: false,
             holds: (false, false),
             signals: VecDeque::new(),
-            tap: StateMachineTap::default(),
+            tap: Tap::default(),
+            is_in_call: Cell::new(false),
         }
     }
 
@@ -103,7 +105,7 @@ impl<S: StateMachine> Host<S> {
                 Ok(verdict) => verdict.map_err(|denial| denial.to_string()),
                 Err(message) => Err(format!("the authorizer of the state machine panicked: {message}")),
             });
-        self.tap.note(|| Said::Restored(verdict.clone()));
+        self.tap.verdict(verdict.as_ref().err().map(String::as_str));
         verdict.map_err(Denial::new)
     }
 
@@ -155,7 +157,10 @@ impl<S: StateMachine> Host<S> {
         self.has_changed = true;
         let result = self.results.changed.pop_front();
         let result = result.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
-        self.tap.note(|| Said::of(result.clone()));
+        match &result {
+            Ok(answer) => self.tap.answer(answer),
+            Err(message) => self.tap.failure(message),
+        }
         result
     }
 
@@ -173,7 +178,10 @@ impl<S: StateMachine> Host<S> {
         self.is_replaced = false;
         let progress = self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched));
         self.signals.extend(self.watched(after).map(|after| Signal::Changed { after, keys: progress.keys }));
-        self.tap.note(|| Said::of(progress.deadline.clone().map(|deadline| encode(&deadline))));
+        match &progress.deadline {
+            Ok(deadline) => self.tap.deadline(*deadline),
+            Err(message) => self.tap.failure(message),
+        }
         Some(progress.deadline)
     }
 
@@ -191,12 +199,12 @@ impl<S: StateMachine> Host<S> {
         let found = self.results.found.pop_front();
         let found = found
             .unwrap_or_else(|| calls::query(self.get(), context, &query.bytes, self.services(runs_jobs)));
-        self.tap.note(|| match &found {
-            QueryOutcome::Answer(answer) => Said::Answer(answer.clone()),
-            QueryOutcome::Waits(_) => Said::Answer(Bytes::new()),
-            QueryOutcome::Later(_) => Said::Restored(Ok(())),
-            QueryOutcome::Panicked(text) => Said::Restored(Err(text.clone())),
-        });
+        match &found {
+            QueryOutcome::Answer(answer) => self.tap.answer(answer),
+            QueryOutcome::Waits(_) => self.tap.answer(&Bytes::new()),
+            QueryOutcome::Later(_) => self.tap.frozen_query(),
+            QueryOutcome::Panicked(message) => self.tap.failure(message),
+        }
         if let QueryOutcome::Waits(prefix) = &found {
             self.holds.1 = true;
             self.signals.push_back(Signal::Waits { id, query: query.clone(), prefix: prefix.clone() });
@@ -206,8 +214,7 @@ impl<S: StateMachine> Host<S> {
 
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
         let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.get(), command));
-        // A recording keeps answers as bytes, and of a disguised one only the length.
-        self.tap.note(|| Said::Answer(vec![0; usize::from(grows)].into()));
+        self.tap.grows(grows);
         grows
     }
 
@@ -227,8 +234,7 @@ impl<S: StateMachine> Host<S> {
             (None, None) => calls::examine(self.get(), examination),
         };
         let state = examined.hash.clone().unwrap_or_default();
-        self.tap.note(|| Said::Answer(encode(&Hashes { answers: *answers, state })));
-        self.tap.note(|| Said::Restored(examined.hash.clone().map(drop).map_err(|error| error.0)));
+        self.tap.hashes(Hashes { answers: *answers, state }, examined.hash.as_ref().err());
         examined
     }
 
@@ -243,10 +249,10 @@ impl<S: StateMachine> Host<S> {
 
     /// Returns the first state of a new cluster.
     pub(in crate::node) fn initial_state(&self) -> Bytes {
-        self.tap.is_asked.set(true);
+        self.is_in_call.set(true);
         let state = self.get().snapshot();
-        self.tap.is_asked.set(false);
-        self.tap.note(|| Said::State(state.clone()));
+        self.is_in_call.set(false);
+        self.tap.initial_state(&state);
         state
     }
 
@@ -274,10 +280,10 @@ impl<S: StateMachine> Host<S> {
     fn note_restored(&mut self, restored: Result<(), &Unrestored>) {
         self.has_changed = restored.is_ok();
         self.is_replaced = restored.is_ok();
-        self.tap.note(|| match restored {
-            Ok(()) => Said::Restored(Ok(())),
-            Err(Unrestored::Error(error)) => Said::Restored(Err(error.0.clone())),
-            Err(Unrestored::Panic(text)) => Said::State(Bytes::from(text.clone())),
-        });
+        match restored {
+            Ok(()) => self.tap.restored(None),
+            Err(Unrestored::Error(error)) => self.tap.restored(Some(error)),
+            Err(Unrestored::Panic(message)) => self.tap.restore_panicked(message),
+        }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use super::task::{Results, Task};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::{lock, unpoisoned};
-use crate::node::api::job::Work;
-use crate::node::compat::NodeRequest;
+use crate::node::context::work::Work;
+use crate::node::protocol::job::JobResult;
 
 /// The place to which a job returns the state machine.
 pub(super) struct ReturnSlot<S> {
@@ -62,9 +62,9 @@ pub(super) fn lend<S: StateMachine + Send + 'static>(
     task: Task,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), shelf };
-    Work::once(NodeRequest::Executed { count: 1 }.into(), move |goes_on| {
+    Work::with_state_machine(JobResult::Executed { count: 1 }, move |goes_on| {
         let mut loan = loan;
         let count = loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, goes_on));
-        NodeRequest::Executed { count }.into()
+        JobResult::Executed { count }
     })
 }

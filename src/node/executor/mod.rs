@@ -34,7 +34,6 @@
 pub(super) mod calls;
 pub(super) mod host;
 mod loan;
-pub(super) mod tap;
 pub(super) mod task;
 
 use core::time::Duration;
@@ -44,13 +43,15 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::parts::Part;
-use super::requests::permissions::Submitted;
 use super::requests::replies::Query;
 use super::requests::throttle::WAIT_MAX;
-use super::{Event, Rejection, compat};
+use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ControlEntry, Lookahead};
+use crate::cluster_state::session::Lookahead;
+use crate::node::protocol::job::JobId;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::Submitted;
 use crate::raft::Raft;
 
 /// Maximum number of inquiries in one order.
@@ -120,7 +121,7 @@ pub(super) struct Executor {
     /// Time that inquiries have taken from commands, and that commands get before the next inquiry.
     debt: Duration,
     /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
-    frozen: BTreeMap<u64, (RequestId, LogIndex)>,
+    frozen: BTreeMap<JobId, (RequestId, LogIndex)>,
     last_frozen: u64,
     /// A committed index that is not applied yet, and the time at which it could first have been.
     pursued: Option<(LogIndex, Instant)>,
@@ -198,18 +199,19 @@ impl Executor {
     }
 
     /// Registers a query on a frozen copy. Returns the number of its job, unless too many are running.
-    pub(super) fn begin_frozen(&mut self, id: RequestId, applied: LogIndex) -> Option<u64> {
+    pub(super) fn begin_frozen(&mut self, id: RequestId, applied: LogIndex) -> Option<JobId> {
         if self.frozen.len() >= FROZEN_MAX {
             return None;
         }
         self.last_frozen += 1;
-        self.frozen.insert(self.last_frozen, (id, applied));
-        Some(self.last_frozen)
+        let job = JobId::new(self.last_frozen);
+        self.frozen.insert(job, (id, applied));
+        Some(job)
     }
 
     /// Returns the caller of a query on a frozen copy that has ended, and the index of the copy.
-    pub(super) fn end_frozen(&mut self, number: u64) -> Option<(RequestId, LogIndex)> {
-        self.frozen.remove(&number)
+    pub(super) fn end_frozen(&mut self, job: JobId) -> Option<(RequestId, LogIndex)> {
+        self.frozen.remove(&job)
     }
 
     /// Measures how long committed entries wait. Returns whether some do.
@@ -264,7 +266,7 @@ impl Part for Executor {
         }
         if let Some(leader) = cx.leader().filter(|_| self.tells_at(cx).is_some_and(|due| due <= cx.now)) {
             self.tells_at = cx.now + cx.election_timeout() / 4;
-            cx.send_to(leader, compat::message(cx.call_id(0), [ControlEntry::Behind]));
+            cx.send_to(leader, PeerMessage::Behind);
         }
     }
 

@@ -391,7 +391,7 @@ fn a_caller_can_wait_until_its_node_has_applied_an_index() {
     cluster.settle();
     execute(&mut cluster, &[leader]);
     let Some((_, Reply::Done { at, .. })) = cluster.replies.pop() else { panic!("it is not applied") };
-    send(&mut cluster, follower, compat::NodeRequest::Applied(at.index).into());
+    send(&mut cluster, follower, crate::node::protocol::request::NodeRequest::AwaitApplied(at.index).into());
     cluster.pass(SECOND / 5);
     assert_eq!(cluster.replies, []);
     execute(&mut cluster, &[follower]);

@@ -2,3 +2,4 @@
 
 pub(super) mod diagnosis;
 pub(super) mod readiness;
+mod report;

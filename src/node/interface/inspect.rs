@@ -213,16 +213,14 @@ impl<S> Node<S> {
     /// Starts capturing the state machine's return values for the flight recorder: see `take_said`.
     #[doc(hidden)]
     pub fn overhear(&self) {
-        self.host.tap.said.borrow_mut().get_or_insert_default();
+        self.host.tap.start();
     }
 
     /// Takes the state machine's return values since the last call, in order.
     #[must_use]
     #[doc(hidden)]
     pub fn take_said(&self) -> Vec<Said> {
-        // The next batch of commands has about as many answers.
-        let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
-        self.host.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
+        self.host.tap.take()
     }
 
     /// Returns whether a call into the state machine is in progress.
@@ -231,7 +229,7 @@ impl<S> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn is_in_state_machine(&self) -> bool {
-        self.host.tap.is_asked.get()
+        self.host.is_in_call.get()
     }
 }
 

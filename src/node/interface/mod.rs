@@ -1,3 +1,4 @@
 //! The methods through which a driver reaches a node.
 
 mod inspect;
+mod released;

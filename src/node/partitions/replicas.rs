@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   metadata ─► observe ─┐              ┌─ Change ─► gate ─► the next write batch ─ Written ─► replicas
-//!   Message::Records ────┼─► replicas ──┼─ Send ───► peers
-//!   Request::Ask ────────┘              ├─ Propose ► controller, here or at the leader
+//!   messages ────────────┼─► replicas ──┼─ Send ───► peers
+//!   requests ────────────┘              ├─ Propose ► controller, here or at the leader
 //!                                       └─ Read, Reply ─► driver
 //! ```
 
@@ -20,16 +20,19 @@ use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::{check_records, fingerprint};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
-use crate::node::{Config, Message, Output, Partitioning, Rejection, Reply};
+use crate::node::{Config, Output, Partitioning, Rejection, Reply};
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
 use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange, bytes_of};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
+use crate::partition::replicas::traffic::{Action, Traffic};
 use crate::raft;
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
@@ -154,12 +157,18 @@ impl ReplicaHost {
         };
         *settled += replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled);
         let mut has_news = false;
-        while let Some(wanted) = self.replicas.as_mut().and_then(Replicas::poll) {
+        while let Some(action) = self.replicas.as_mut().and_then(Replicas::poll_action) {
+            let wanted = match action {
+                Action::Send { to, traffic } => {
+                    cx.send_to(to, PeerMessage::Replicas(traffic));
+                    continue;
+                }
+                Action::Other(wanted) => wanted,
+            };
             match wanted {
                 Wanted::Change(change) => cx.gate.change_log(change),
                 Wanted::Send { to, message } => {
-                    let message = Message::Records(message);
-                    cx.send_to(to, message);
+                    cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
                 Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
                 Wanted::Reply { request, .. } if self.readers.has_changed(cx, request) => {
@@ -219,8 +228,10 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_ask(
         &mut self,
         cx: &mut Context,
-        (id, sender): (RequestId, Arc<Sender>),
-        (partition, epoch): (PartitionId, Option<LeaderEpoch>),
+        id: RequestId,
+        sender: Arc<Sender>,
+        partition: PartitionId,
+        epoch: Option<LeaderEpoch>,
         ask: PartitionRequest,
     ) {
         let access = if matches!(ask, PartitionRequest::Produce(_)) { Access::Write } else { Access::Read };
@@ -253,7 +264,8 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_exchange(
         &mut self,
         cx: &mut Context,
-        (id, sender): (RequestId, Arc<Sender>),
+        id: RequestId,
+        sender: Arc<Sender>,
         mut exchange: Exchange,
     ) {
         let Some(replicas) = &mut self.replicas else {
@@ -378,7 +390,7 @@ fn propose_alterations(cx: &mut Context, control: &Control, alterations: Vec<Alt
     let own = cx.config.id;
     match cx.leader() {
         Some(leader) if leader == own => control.take_alterations(cx, own, alterations),
-        Some(leader) => cx.send_to(leader, Message::Alterations(alterations)),
+        Some(leader) => cx.send_to(leader, PeerMessage::Alterations(alterations)),
         None => return false,
     }
     true
@@ -413,7 +425,7 @@ fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Rea
     while let Some((id, exchanged)) = replicas.poll_exchanged() {
         let is_withheld =
             readers.has_changed(cx, id) && exchanged.answers.iter().any(|(_, it)| bytes_of(it) > 0);
-        let reply = if is_withheld { cx.unknown() } else { Reply::of_exchanged(&exchanged) };
+        let reply = if is_withheld { cx.unknown() } else { cx.node_reply(&NodeReply::Exchanged(&exchanged)) };
         cx.reply(id, reply);
     }
 }

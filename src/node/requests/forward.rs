@@ -8,24 +8,21 @@
 //! term. Only that leader replies *rejected*, and only to the first copy. Any other node that the proposal reaches
 //! cannot know the fate of another copy, and replies that the outcome is unknown.
 //!
-//! With access control, the leader must know each caller. In a batch, an item with the call number 0 names the sender
-//! of the proposals after it.
+//! With access control, the leader must know each caller, so each proposal of a batch has its sender.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::permissions::Submitted;
 use crate::base::id::{BootId, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
-use crate::cluster_state::session::Proposal;
-use crate::node::compat::{self, NodeRequest};
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::Submitted;
 use crate::node::upgrades::features::forwards_travel_together;
-use crate::node::{CallId, Message, Reply};
+use crate::node::{CallId, Reply};
 use crate::raft::SoftState;
 
 /// Factor of the longest election timeout after which a forwarded proposal expires.
@@ -108,30 +105,29 @@ impl Forwards {
         let Some((leader, term)) = self.bound_for.take() else { return };
         if !forwards_travel_together(cx) && !cx.has_access_control() {
             for (call, Submitted { proposal, .. }) in leaving {
-                cx.send_to(leader, Message::Forward { call, term, proposal });
+                cx.send_to(leader, PeerMessage::Forward { call, term, proposal });
             }
             return;
         }
-        let mut wanted = Vec::new();
-        let (mut bytes, mut named) = (0, None);
-        for (call, Submitted { sender, proposal }) in leaving {
-            if bytes + proposal.length() > Knob::CommandBatchBytes.or(TOGETHER_BYTES_MAX)
-                && !wanted.is_empty()
-            {
-                let wanted = core::mem::take(&mut wanted);
-                cx.send_to(leader, Message::Forwards { term, wanted });
-                (bytes, named) = (0, None);
+        let mut proposals = Vec::new();
+        let mut bytes = 0;
+        for (call, mut submitted) in leaving {
+            let length = submitted.proposal.length();
+            if bytes + length > Knob::CommandBatchBytes.or(TOGETHER_BYTES_MAX) && !proposals.is_empty() {
+                cx.send_to(
+                    leader,
+                    PeerMessage::Forwards { term, proposals: core::mem::take(&mut proposals) },
+                );
+                bytes = 0;
             }
-            if let Some(sender) = sender.filter(|sender| cx.has_access_control() && named != Some(**sender)) {
-                wanted
-                    .push((cx.call_id(0), Proposal::Command(compat::encode(&NodeRequest::Sender(*sender)))));
-                named = Some(*sender);
+            if !cx.has_access_control() {
+                submitted.sender = None;
             }
-            bytes += proposal.length();
-            wanted.push((call, proposal));
+            bytes += length;
+            proposals.push((call, submitted));
         }
-        if !wanted.is_empty() {
-            cx.send_to(leader, Message::Forwards { term, wanted });
+        if !proposals.is_empty() {
+            cx.send_to(leader, PeerMessage::Forwards { term, proposals });
         }
     }
 
@@ -170,21 +166,6 @@ impl Forwards {
         };
         cx.reply(id, reply);
     }
-}
-
-/// Attaches its sender to each proposal of a batch.
-pub(in crate::node) fn with_senders(
-    wanted: Vec<(CallId, Proposal)>,
-) -> impl Iterator<Item = (CallId, Submitted)> {
-    let mut sender = None;
-    wanted.into_iter().filter_map(move |(call, proposal)| {
-        if call.number > 0 {
-            return Some((call, Submitted { sender: sender.clone(), proposal }));
-        }
-        let named = proposal.command().and_then(|bytes| NodeRequest::decode(bytes)?);
-        sender = if let Some(NodeRequest::Sender(named)) = named { Some(Arc::new(named)) } else { None };
-        None
-    })
 }
 
 impl Part for Forwards {

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::metadata_watch::MetadataWatchers;
-use super::origin::Origin;
 use super::replies::ReadRequest;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
-use crate::node::api::job::Work;
+use crate::node::Reply;
 use crate::node::context::Context;
+use crate::node::context::work::Work;
 use crate::node::partitions::controller::Control;
 use crate::node::parts::Part;
-use crate::node::{BackgroundJob, Reply};
+use crate::node::protocol::job::JobId;
 
 /// Number of partitions above which the metadata is encoded in the background.
 pub(in crate::node) const PARTITIONS_AT_ONCE: usize = 5000;
@@ -32,7 +32,7 @@ pub(in crate::node) struct MetadataCache {
 /// Background job that encodes the metadata.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct EncodeJob {
-    id: RequestId,
+    id: JobId,
     /// Index of the last change in the encoded metadata.
     changed: LogIndex,
     applied: LogIndex,
@@ -67,35 +67,31 @@ impl MetadataCache {
     }
 
     /// Returns a background job that encodes the metadata, if a request waits for it and no other job is running.
-    pub(in crate::node) fn take_job(
-        &mut self,
-        cx: &Context,
-        watchers: &MetadataWatchers,
-    ) -> Option<BackgroundJob> {
+    pub(in crate::node) fn take_job(&mut self, cx: &Context, watchers: &MetadataWatchers) -> Option<Work> {
         if self.readers.is_empty() || self.writing.is_some() {
             return None;
         }
-        let (id, readers) = (Origin::Job.id(cx.now.as_nanos()), core::mem::take(&mut self.readers));
+        let (id, readers) = (JobId::at(cx.now), core::mem::take(&mut self.readers));
         self.writing = Some(EncodeJob { id, changed: watchers.last_news(), applied: cx.applied, readers });
-        Some(BackgroundJob::new(id, cx.config.id, Work::Metadata(cx.metadata().share())))
+        Some(Work::Metadata(id, cx.metadata().share()))
     }
 
-    /// Handles the result of the background job. If the job has failed, `state` is empty, and the node encodes the
-    /// metadata itself.
+    /// Handles the result of the background job. If the job has failed, the node encodes the metadata itself.
     pub(in crate::node) fn handle_encoded(
         &mut self,
         cx: &mut Context,
         watchers: &MetadataWatchers,
-        id: RequestId,
-        mut state: Bytes,
+        id: JobId,
+        encoded: Option<Bytes>,
     ) {
         let Some(mut writing) = self.writing.take_if(|writing| writing.id == id) else {
             return;
         };
-        if state.is_empty() {
-            state = cx.cluster_state.metadata_snapshot();
-            (writing.changed, writing.applied) = (watchers.last_news(), cx.applied);
-        }
+        let state = encoded.unwrap_or_else(|| {
+            writing.changed = watchers.last_news();
+            writing.applied = cx.applied;
+            cx.cluster_state.metadata_snapshot()
+        });
         self.encoded = Some((writing.changed, state.clone()));
         for reader in writing.readers {
             let reply = Reply::Metadata { applied: writing.applied, state: state.clone() };

@@ -4,7 +4,6 @@ pub(super) mod authority;
 pub(super) mod forward;
 pub(super) mod metadata_cache;
 pub(super) mod metadata_watch;
-pub(super) mod origin;
 pub(super) mod permissions;
 pub(super) mod policy;
 pub(super) mod proposals;

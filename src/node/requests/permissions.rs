@@ -1,9 +1,7 @@
 //! Checks proposals, queries and requests for records against the access policy. See [`access`](crate::access).
 
 use core::hash::Hasher as _;
-use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::authority::{Rank, check_sender};
@@ -12,6 +10,7 @@ use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
 use crate::cluster_state::session::{Proposal, Stamp};
 use crate::node::context::Context;
+use crate::node::protocol::request::Submitted;
 use crate::node::{Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
@@ -19,14 +18,6 @@ use crate::raft::Position;
 
 /// Asks the authorizer of the state machine about a command or a query.
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
-
-/// A proposal on its way to the log.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::node) struct Submitted {
-    /// `None` if a follower has forwarded it before it knew of access control.
-    pub(in crate::node) sender: Option<Arc<Sender>>,
-    pub(in crate::node) proposal: Proposal,
-}
 
 impl Submitted {
     /// Checks that the proposal may be the next entry of the log. Returns the stamp of that entry, or else the reply.

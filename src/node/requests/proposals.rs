@@ -5,18 +5,20 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use super::origin::Origin;
-use super::permissions::{Authorize, Submitted};
+use super::permissions::Authorize;
 use super::queue::Queue;
 use super::throttle::Throttle;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, Proposal};
+use crate::node::compat;
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::Submitted;
 use crate::node::upgrades::features::holds_proposals_until;
-use crate::node::{CallId, Message, Rejection, Reply};
+use crate::node::{CallId, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
 
 /// Maximum number of command bytes in one proposal, unless a single command is larger.
@@ -38,7 +40,7 @@ impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_foreign += 1;
-        let id = Origin::Peer.id(self.last_foreign);
+        let id = compat::ids::forwarded(self.last_foreign);
         self.foreign.insert(id, (from, call));
         id
     }
@@ -165,7 +167,7 @@ impl Proposals {
         self.throttle.note_answered(id);
         match self.foreign.remove(&id) {
             Some((node, call)) => {
-                cx.send_to(node, Message::Forwarded { call, reply: Box::new(reply) });
+                cx.send_to(node, PeerMessage::Forwarded { call, reply: Box::new(reply) });
             }
             None => cx.reply(id, reply),
         }

@@ -8,9 +8,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::permissions::Submitted;
 use crate::base::id::RequestId;
 use crate::base::time::Instant;
+use crate::node::protocol::request::Submitted;
 
 /// Number of commands in flight below which new ones do not wait. An append costs little then, and a caller would notice
 /// the delay.

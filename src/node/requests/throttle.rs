@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::permissions::Submitted;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 use crate::node::context::Context;
+use crate::node::protocol::request::Submitted;
 
 /// Maximum time for which a request waits for the state machine. It is less than a client's usual timeout, so that the
 /// client learns that the request had no effect.

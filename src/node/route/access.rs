@@ -4,45 +4,16 @@ use crate::application::access::{Change, Policy, PolicyError, Sender};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
 use crate::cluster_state::session::ControlEntry;
-use crate::node::compat::{self, NodeRequest};
-use crate::node::requests::origin::Origin;
+use crate::node::protocol::request::NodeReply;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Input, Node, Rejection, Reply, Request};
+use crate::node::{Node, Rejection};
 use crate::raft::{self, Persist};
 
-/// Number of the input that announces a sender.
-const ANNOUNCEMENT: u64 = u64::MAX - 1;
 /// Maximum number of changes that are appended and not applied. They do not count as proposals, so that no client can
 /// hold up its own revocation.
 const PENDING_MAX: usize = 64;
 
-impl Input {
-    /// Creates the input that tells a node the name and the certificate behind the following requests.
-    ///
-    /// It applies to each [`Input::Request`] whose caller has the role of `sender`, until the next such input. It has
-    /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
-    #[must_use]
-    pub fn sender(sender: Sender) -> Input {
-        let request = NodeRequest::Sender(sender).into();
-        Input::Request { id: Origin::Job.id(ANNOUNCEMENT), from: sender.principal.role(), request }
-    }
-
-    /// Returns the sender that this input announces.
-    #[must_use]
-    pub fn announced_sender(&self) -> Option<Sender> {
-        let Input::Request { id, request, .. } = self else { return None };
-        let announced = (*id == Origin::Job.id(ANNOUNCEMENT)).then(|| NodeRequest::of(request))???;
-        if let NodeRequest::Sender(sender) = announced { Some(sender) } else { None }
-    }
-}
-
 impl Change {
-    /// Returns the change that a request asks for.
-    #[must_use]
-    pub fn in_request(request: &Request) -> Option<Change> {
-        if let NodeRequest::ChangePolicy(change) = NodeRequest::of(request)?? { Some(change) } else { None }
-    }
-
     /// Returns the change in a log entry.
     #[must_use]
     pub fn in_entry(entry: &[u8]) -> Option<Change> {
@@ -86,7 +57,7 @@ impl<S: StateMachine> Node<S> {
         let is_member = |node| cx.membership().is_some_and(|members| members.contains(node));
         let checked = cx.has_access_control().then(|| cx.access.policy.check(operator, &change, is_member));
         if let Err(error) = checked.unwrap_or(Err(PolicyError::FeatureLevel)) {
-            return cx.reply(id, Reply::Answer { applied: cx.applied, answer: compat::encode(&error) });
+            return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
         }
         let (command, before) =
             (ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());

@@ -9,6 +9,7 @@ use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
 use crate::node::executor::{ExecutorCommand, calls};
+use crate::node::protocol::job::StateDigest;
 use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
@@ -180,11 +181,7 @@ impl<S: StateMachine> Node<S> {
             }
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
-            ControlEntry::Introduction { .. }
-            | ControlEntry::Behind
-            | ControlEntry::OlderCluster { .. }
-            | ControlEntry::InitialState(_)
-            | ControlEntry::Identify(_) => {}
+            ControlEntry::Identify(_) => {}
         }
     }
 
@@ -207,11 +204,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
-    pub(super) fn handle_audited(&mut self, found: Option<(u64, usize, u64)>) {
+    pub(super) fn handle_audited(&mut self, found: Option<StateDigest>) {
         let Node { cx, state, .. } = self;
         let Some(at) = state.audits.end(cx, found) else { return };
         match found {
-            Some((hash, ..)) => {
+            Some(StateDigest { hash, .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 crate::node::divergence::comparison::publish(cx, &state.programs, at, hashes);
                 self.report_audit();

@@ -8,12 +8,12 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
-use crate::node::compat::NodeRequest;
+use crate::node::compat;
 use crate::node::executor::task::Task;
 use crate::node::executor::{ExecutorCommand, ReadOnlyCall};
-use crate::node::requests::origin::Origin;
+use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{BackgroundJob, Caller, Input, Node, Rejection};
+use crate::node::{BackgroundJob, Input, Node, Rejection};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.
@@ -57,14 +57,14 @@ impl<S: StateMachine> Node<S> {
     #[doc(hidden)]
     pub fn execute(&mut self, mut goes_on: impl FnMut() -> bool) -> Option<Input> {
         let task = self.task()?;
-        let request = NodeRequest::Executed { count: self.host.run(task, &mut goes_on) }.into();
-        Some(Input::Request { id: Origin::Job.id(0), from: Caller::Node(self.cx.config.id), request })
+        let count = self.host.run(task, &mut goes_on);
+        Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
     }
 
     /// Lends the state machine to the job of the pending order.
     pub(crate) fn take_order(&mut self) -> Option<BackgroundJob> {
         let task = self.host.may_lend().then(|| self.task())??;
-        Some(BackgroundJob::new(Origin::Job.id(0), self.cx.config.id, self.host.lend(task)?))
+        Some(BackgroundJob::new(self.cx.config.id, self.host.lend(task)?))
     }
 
     /// Has an order carried out at the state of the last applied entry: at once, or by the executor.

@@ -5,10 +5,11 @@ use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::cluster_state::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};
-use crate::node::gate::{self, OutboundMessage};
+use crate::node::gate;
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
+use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
-use crate::node::{CallId, Caller, Event, Halt, Life, Message, Node, Notice, Peer};
+use crate::node::{CallId, Caller, Event, Halt, Life, Node, Notice, Peer};
 use crate::raft::{self, Membership, Recovered};
 
 impl<S: StateMachine> Node<S> {
@@ -41,7 +42,7 @@ impl<S: StateMachine> Node<S> {
             Addressee::Address(name) => Peer::Address(name),
             Addressee::Node(node) => Peer::Node(node),
         };
-        self.cx.send_when_durable(OutboundMessage { to, message: Message::Formation(message) }, None);
+        self.cx.send_when_durable(to, PeerMessage::Formation(message), None);
     }
 
     /// Formation -> raft: starts consensus when the membership of this node is durable, and halts a removed node.

@@ -7,29 +7,26 @@ mod access;
 mod answers;
 mod apply;
 mod executor;
-mod jobs;
+mod inputs;
 mod membership;
-mod node_requests;
 mod requests;
 mod snapshots;
 mod stored;
 
-use super::compat::StateMessage;
 use super::executor::host::ClientPayload;
-use super::gate::OutboundMessage;
-use super::health::readiness::{answer_probe, is_probe};
+use super::health::readiness::answer_probe;
 use super::membership::join::is_to_us;
-use super::partitions::repair;
 use super::parts::Part;
 use super::parts::state::State;
 use super::requests::authority::{Rank, is_revoked};
-use super::{CallId, Caller, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, compat};
+use super::{Caller, Event, LinkState, Node, Notice, Output, Peer};
 use crate::application::access::Permissions;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_u64;
-use crate::cluster_state::session::ControlEntry;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::Submitted;
 use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
@@ -130,7 +127,7 @@ impl<S: StateMachine> Node<S> {
                     return;
                 }
                 let to = Peer::Node(message.to);
-                cx.send_when_durable(OutboundMessage { to, message: Message::Raft(message) }, after);
+                cx.send_when_durable(to, PeerMessage::Raft(message), after);
             }
             raft::Output::SendSnapshot { to } => {
                 if !state.transfers.begin(cx, to) {
@@ -262,7 +259,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Message -> formation, raft, or the part of the node that waits for it.
-    pub(super) fn handle_message(&mut self, from: NodeId, message: Message) {
+    pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
         let Node { cx, state, .. } = self;
         if state.other_clusters.is_from_other_cluster(cx, from, &message) {
             return cx.count_refusal(from, Refusal::Stranger);
@@ -274,52 +271,71 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         state.diagnosis.hear(from);
+        self.route_message(from, message);
+    }
+
+    fn route_message(&mut self, from: NodeId, message: PeerMessage) {
+        let Node { cx, state, .. } = self;
         match message {
-            Message::Formation(message) => self.handle_formation_message(from, message),
-            Message::Raft(_) if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
-            Message::Raft(message) => self.handle_raft_message(from, message),
-            Message::Announce { .. } if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
-            Message::Announce { listing, life, proves } => self.take_join_step(from, listing, life, proves),
-            Message::Notice { to, token, notice } if is_to_us(cx, to, token) => {
+            PeerMessage::Formation(message) => self.handle_formation_message(from, message),
+            PeerMessage::Raft(_) if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
+            PeerMessage::Raft(message) => self.handle_raft_message(from, message),
+            PeerMessage::Announce { .. } if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
+            PeerMessage::Announce { listing, life, proves } => {
+                self.take_join_step(from, listing, life, proves)
+            }
+            PeerMessage::Notice { to, token, notice } if is_to_us(cx, to, token) => {
                 if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
                     state.other_clusters.note_refused_member(cx, from);
                 }
                 state.join.handle_notice(cx, from, notice);
             }
-            Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
-            Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
-            Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
-            Message::Records(message) => match &mut state.replica_host.replicas {
-                Some(replicas) if repair::is_repair(&message) => {
-                    state.repair.handle_message(cx, replicas, from, message)
+            PeerMessage::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
+            PeerMessage::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
+            PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
+            PeerMessage::Replicas(traffic) => {
+                if let Some(replicas) = &mut state.replica_host.replicas {
+                    replicas.handle_traffic(cx.now, from, traffic);
                 }
-                Some(replicas) => replicas.handle_message(cx.now, from, message),
-                None => {}
-            },
-            Message::Meet { address } => {
+            }
+            PeerMessage::Repair(message) => {
+                if let Some(replicas) = &state.replica_host.replicas {
+                    state.repair.handle_message(cx, replicas, from, message);
+                }
+            }
+            PeerMessage::Meet { address } => {
                 state.diagnosis.note_invitation(cx, from, address);
                 state.gossiping.handle(cx, swim::Input::Met { id: from, address });
             }
-            Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
-            Message::Notice { .. } | Message::Dismissed { .. } => {}
-            Message::Forward { call, term, proposal } => {
-                self.handle_forwards(from, term, vec![(call, proposal)])
+            PeerMessage::Dismissed { node } if node == cx.config.id => {
+                state.join.handle_removal_notice(cx, from)
             }
-            Message::Forwards { term, wanted } => self.handle_forwards(from, term, wanted),
-            Message::Forwarded { call, reply } if call.node == from => self.handle_notes(call, &reply),
-            Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
-            Message::Transfer(message) => match StateMessage::of(&message) {
-                Some(message) => self.handle_state_message(from, message),
-                None => self.handle_transfer(from, message),
-            },
-            Message::ReadIndex(call) if is_probe(call) => answer_probe(cx, from, call),
-            Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
-            Message::ReadIndexAt { call, .. }
+            PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
+            PeerMessage::Forward { call, term, proposal } => {
+                self.handle_forward(from, call, term, Submitted { sender: None, proposal });
+            }
+            PeerMessage::Forwards { term, proposals } => {
+                for (call, submitted) in proposals {
+                    self.handle_forward(from, call, term, submitted);
+                }
+            }
+            PeerMessage::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
+            PeerMessage::Snapshot(message) => self.handle_transfer(from, message),
+            PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
+            PeerMessage::ReadIndex(call) => state.reads.queue_for(cx, from, call),
+            PeerMessage::ReadIndexAt { call, .. }
                 if call != cx.call_id(call.number) || cx.leader() != Some(from) => {}
-            Message::ReadIndexAt { call, index } if is_probe(call) => {
-                state.readiness.handle_answer(cx, call, index)
+            PeerMessage::ReadIndexAt { call, index } => self.end_reads(call.number, index),
+            PeerMessage::Probe(probe) => answer_probe(cx, from, probe),
+            PeerMessage::ProbeAnswer { probe, commit } => {
+                state.readiness.handle_answer(cx, from, probe, commit)
             }
-            Message::ReadIndexAt { call, index } => self.end_reads(call.number, index),
+            PeerMessage::Introduction(introduction) => state.programs.meet(cx, from, introduction),
+            PeerMessage::Behind => state.proposals.throttle.note_behind(cx, from),
+            PeerMessage::OlderCluster { node, is_final } => {
+                state.other_clusters.hear_verdict(cx, from, node, is_final)
+            }
+            PeerMessage::ClusterAge { time, .. } => state.other_clusters.hear_time(cx, from, time),
         }
     }
 
@@ -333,23 +349,6 @@ impl<S: StateMachine> Node<S> {
             return self.cx.event(Event::MessageDenied { from });
         }
         self.state.gossiping.handle(&mut self.cx, input);
-    }
-
-    /// Handles a message that is an [`extension`].
-    fn handle_notes(&mut self, call: CallId, reply: &Reply) {
-        let Node { cx, state, .. } = self;
-        match compat::notes_in(reply) {
-            [Some(ControlEntry::Introduction { rules, asks }), second] => {
-                let initial =
-                    if let Some(ControlEntry::InitialState(hash)) = second { Some(hash) } else { None };
-                state.programs.meet(cx, call, (rules, initial), asks);
-            }
-            [Some(ControlEntry::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
-            [Some(ControlEntry::OlderCluster { node, is_final }), _] => {
-                state.other_clusters.hear_verdict(cx, call.node, node, is_final)
-            }
-            _ => state.other_clusters.hear_time(cx, call.node, reply),
-        }
     }
 
     fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {

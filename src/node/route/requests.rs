@@ -8,32 +8,24 @@ use crate::application::access::Sender;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
-use crate::cluster_state::session::{LEASES, Proposal, SESSIONS_END};
-use crate::node::compat::exchange::Direction;
-use crate::node::compat::{self, NodeRequest};
+use crate::cluster_state::session::{LEASES, Proposal};
 use crate::node::executor::ReadOnlyCall;
+use crate::node::membership::changes::enrolling::answer_enrollment;
+use crate::node::protocol::Requester;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::Submitted;
+use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest};
 use crate::node::requests::authority::{Rank, check_sender};
-use crate::node::requests::forward::with_senders;
-use crate::node::requests::origin::Origin;
-use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::may_raise;
-use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
+use crate::node::{CallId, Caller, Event, Node, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
 impl<S: StateMachine> Node<S> {
-    pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Caller, request: Request) {
-        if Origin::Job.has_assigned(id) && from == Caller::Node(self.cx.config.id) {
-            return self.handle_result(id, request);
-        }
-        if from == Caller::Node(self.cx.config.id)
-            && let Some((NodeRequest::Again(seen, sender), bytes)) = compat::data_in(&request)
-        {
-            let query = Query { sender: sender.into(), bytes, seen: Some(seen) };
-            return self.queue_question(id, ReadRequest::State(query));
-        }
-        let sender = self.cx.access.sender_of(from);
+    pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Requester, request: RemoteRequest) {
+        let Requester::Role(role) = from;
+        let sender = self.cx.access.sender_of(role);
         let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
         match allowed.and_then(|()| self.state.other_clusters.check_request(&self.cx, &request)) {
             Ok(()) => self.serve_request(id, sender, request),
@@ -42,51 +34,82 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Serves a request whose sender has the rank for it.
-    fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: Request) {
-        if let Some(exchange) = request.exchange() {
-            // The audit log looks for deletions only in the small exchanges of consumers.
-            if request.direction() == Some(Direction::Write) && exchange.deletions().next().is_some() {
-                return self.cx.refuse_request(id, Rejection::Forbidden);
-            }
-            return self.state.replica_host.handle_exchange(&mut self.cx, (id, sender), exchange);
-        }
-        if let Some(request) = NodeRequest::of(&request) {
-            return self.handle_node_request(id, &sender, request);
-        }
+    fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
         let query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
         let Node { cx, state, .. } = self;
         match request {
-            Request::Propose(proposal) => {
+            RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
-            Request::Query { query: bytes } => self.handle_query(id, query(sender, bytes)),
-            Request::Metadata => self.handle_query(id, ReadRequest::Metadata),
-            Request::FollowMetadata { after } if cx.raft.is_none() || after < state.watchers.last_news() => {
+            RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
+            RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
+            RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
+            RemoteRequest::FollowMetadata { after }
+                if cx.raft.is_none() || after < state.watchers.last_news() =>
+            {
                 self.queue_question(id, ReadRequest::News { after })
             }
-            Request::FollowMetadata { after } => state.watchers.watch(cx, id, after),
-            Request::Explain { node } => state.control.explain(cx, id, node),
-            Request::Ask { partition, epoch, ask } => {
-                state.replica_host.handle_ask(cx, (id, sender), (partition, epoch), ask)
+            RemoteRequest::FollowMetadata { after } => state.watchers.watch(cx, id, after),
+            RemoteRequest::Explain { node } => state.control.explain(cx, id, node),
+            RemoteRequest::Partition { partition, epoch, request } => {
+                state.replica_host.handle_ask(cx, id, sender, partition, epoch, request)
             }
-            Request::QueryStale { query: bytes } => self.queue_question(id, query(sender, bytes)),
-            Request::Members => match state.tracker.members(cx) {
+            RemoteRequest::Exchange(_, exchange) => {
+                state.replica_host.handle_exchange(cx, id, sender, exchange)
+            }
+            RemoteRequest::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.refuse_request(id, Rejection::NotFormed),
             },
-            Request::AddMember { node, address, votes } => {
+            RemoteRequest::AddMember { node, address, votes } => {
                 state.tracker.add_member(cx, &state.proposals, id, node, address, votes)
             }
-            Request::ChangeMembers(steps) => {
+            RemoteRequest::ChangeMembers(steps) => {
                 state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
-            Request::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
-            Request::Status => self.queue_question(id, ReadRequest::Status),
-            Request::Record => {
+            RemoteRequest::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
+            RemoteRequest::Status => self.queue_question(id, ReadRequest::Status),
+            RemoteRequest::WriteFlight => {
                 cx.refuse_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
-            Request::Entries { from, limit } => self.queue_question(id, ReadRequest::Entries { from, limit }),
+            RemoteRequest::Entries { from, limit } => {
+                self.queue_question(id, ReadRequest::Entries { from, limit })
+            }
+            RemoteRequest::Node(request) => self.serve_node_request(id, &sender, request),
+            RemoteRequest::Unknown => cx.reply(id, cx.node_reply(&NodeReply::Empty)),
+            RemoteRequest::Illegal => cx.refuse_request(id, Rejection::Forbidden),
         }
+    }
+
+    /// Serves a request to the node itself instead of its state machine.
+    fn serve_node_request(&mut self, id: RequestId, sender: &Sender, request: NodeRequest) {
+        let reply = match request {
+            NodeRequest::Health => self.health_reply(),
+            NodeRequest::ScrubRate(rate) => {
+                self.state.repair.set_scrub_rate(self.cx.now, rate);
+                self.cx.node_reply(&NodeReply::Empty)
+            }
+            _ if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
+            NodeRequest::Snapshot => {
+                self.order_snapshot();
+                self.health_reply()
+            }
+            NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
+            NodeRequest::Policy => return self.handle_query(id, ReadRequest::Policy),
+            NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
+            NodeRequest::Export(key, request) => {
+                return self.state.exports.handle_request(&mut self.cx, id, key, request);
+            }
+            NodeRequest::Enroll(request) => {
+                let active = self.state.tracker.active_members(&self.cx);
+                answer_enrollment(&mut self.cx, &active, request)
+            }
+        };
+        self.cx.reply(id, reply);
+    }
+
+    fn health_reply(&self) -> Reply {
+        self.cx.node_reply(&NodeReply::Health(&self.machine_status(), &self.health()))
     }
 
     fn handle_proposal(&mut self, id: RequestId, submitted: Submitted) {
@@ -105,16 +128,12 @@ impl<S: StateMachine> Node<S> {
         self.cx.refuse_request(id, rejection);
     }
 
-    /// Handles the proposals that another node has forwarded to the leader of `term`.
-    pub(super) fn handle_forwards(&mut self, from: NodeId, term: Term, wanted: Vec<(CallId, Proposal)>) {
-        with_senders(wanted).for_each(|(call, submitted)| self.forwarded_to_us(from, call, term, submitted));
-    }
-
-    fn forwarded_to_us(&mut self, from: NodeId, call: CallId, term: Term, submitted: Submitted) {
+    /// Handles a proposal that another node has forwarded to the leader of `term`.
+    pub(super) fn handle_forward(&mut self, from: NodeId, call: CallId, term: Term, submitted: Submitted) {
         let leads = |standing: SoftState| standing.role == Role::Leader && standing.term == term;
         if !self.cx.standing().is_some_and(leads) {
             let reply = Box::new(Reply::Unknown);
-            return self.cx.send_to(from, Message::Forwarded { call, reply });
+            return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
         if !self.state.forwards.is_new(term, from, call) {
             return;
@@ -195,8 +214,6 @@ impl<S: StateMachine> Node<S> {
         ) {
             (false, Ok(())) => return self.state.proposals.push(&self.cx, id, submitted),
             (false, Err(rejection)) => rejection,
-            // Followers and clients of a release before that level cannot decode the variant.
-            (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => compat::rejection::disk_full(),
             (true, _) => Rejection::DiskFull,
         };
         let reply = self.cx.reject(rejection);

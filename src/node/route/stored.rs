@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::application::state_machine::stored::Report;
 use crate::application::state_machine::{DatabaseError, StateMachine};
-use crate::base::id::{LogIndex, NodeId, RequestId};
+use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
-use crate::node::compat::{NodeRequest, StateMessage};
-use crate::node::{Config, Durable, Event, Halt, Node, Rejection, StartError};
+use crate::node::protocol::message::StateMessage;
+use crate::node::{Config, Durable, Node, StartError};
 use crate::raft::Content;
 
 impl<S: StateMachine> Node<S> {
@@ -72,38 +72,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Continues with the result of a job on the database.
-    pub(super) fn handle_database_result(&mut self, id: RequestId, result: &NodeRequest, data: Bytes) {
-        let text = || String::from_utf8_lossy(&data).into_owned();
-        match result {
-            NodeRequest::Tended(report) => self.handle_tended(report.as_ref().map(|report| (report, data))),
-            NodeRequest::Served(to) => self.state.fetch.handle_served(&mut self.cx, *to, data),
-            NodeRequest::DatabaseFailed => self.halt(Halt::DatabaseFailed { reason: text() }),
-            NodeRequest::Exported(key, result) => {
-                self.state.exports.handle_result(&mut self.cx, *key, *result, &data)
-            }
-            NodeRequest::NotRun => {
-                self.cx.event(Event::QueryFailed { reason: text() });
-                self.end_frozen_query(id, None);
-            }
-            NodeRequest::Machine
-            | NodeRequest::Snapshot
-            | NodeRequest::Enroll(_)
-            | NodeRequest::Export(..)
-            | NodeRequest::RoomIsBack
-            | NodeRequest::UpkeepDone(_)
-            | NodeRequest::ScrubRate(_)
-            | NodeRequest::Policy
-            | NodeRequest::ChangePolicy(_)
-            | NodeRequest::Sender(_)
-            | NodeRequest::Again(..)
-            | NodeRequest::Executed { .. }
-            | NodeRequest::Audited(_)
-            | NodeRequest::Applied(_) => self.cx.refuse_request(id, Rejection::Forbidden),
-        }
-    }
-
-    fn handle_tended(&mut self, report: Option<(&Report, Bytes)>) {
+    pub(super) fn handle_tended(&mut self, report: Option<(&Report, Bytes)>) {
         let found = report.as_ref().map(|(report, _)| (*report).clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
         let report = report.filter(|_| !self.is_replacing_state());

@@ -15,8 +15,8 @@ use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, 
 use crate::base::effort;
 use crate::base::primitives::{lock, to_u64};
 use crate::cluster_state::ledger::ClusterState;
-use crate::node::api::job::BackgroundJob;
 use crate::node::backup::data::Export;
+use crate::node::context::work::Work;
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;
@@ -30,7 +30,7 @@ pub(in crate::node) type Restored = (ClusterState, Decoded);
 pub(in crate::node) struct Jobs {
     pub(in crate::node) waiting: Option<Frozen>,
     /// Jobs on copies of the state that wait for the driver.
-    pub(in crate::node) background: VecDeque<BackgroundJob>,
+    pub(in crate::node) background: VecDeque<Work>,
     /// The database of a state on disk.
     pub(in crate::node) replica: Option<Replica>,
     /// The data of the [exports](crate::node::backup::exports) in progress.

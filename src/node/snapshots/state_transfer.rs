@@ -33,12 +33,12 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
-use crate::node::api::job::{BackgroundJob, Work};
-use crate::node::compat::{self, NodeRequest, StateMessage};
+use crate::node::Event;
 use crate::node::context::Context;
+use crate::node::context::work::Work;
 use crate::node::parts::Part;
-use crate::node::requests::origin::Origin;
-use crate::node::{Event, Request};
+use crate::node::protocol::job::JobResult;
+use crate::node::protocol::message::{PeerMessage, StateMessage};
 
 /// Interval between rounds of upkeep.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -229,8 +229,9 @@ impl Fetch {
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
         let bytes = to_usize(bytes);
         let is_latest = is_latest(cx);
-        run(cx, NodeRequest::Served(from), move |replica| {
-            replica.serve(from, &request, bytes, is_latest).map(|piece| (NodeRequest::Served(from), piece))
+        run(cx, JobResult::PieceRead { to: from, piece: Bytes::new() }, move |replica| {
+            let piece = replica.serve(from, &request, bytes, is_latest)?;
+            Ok(JobResult::PieceRead { to: from, piece })
         });
     }
 
@@ -252,23 +253,18 @@ fn is_latest(cx: &Context) -> bool {
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
-    cx.send_to(to, message.into());
+    cx.send_to(to, PeerMessage::StateTransfer(message));
 }
 
 /// Begins a job on the database. A replay has none, and finds the result among its inputs.
 fn run(
     cx: &mut Context,
-    not_run: NodeRequest,
-    work: impl FnOnce(&Replica) -> Result<(NodeRequest, Bytes), String> + Send + 'static,
+    not_run: JobResult,
+    work: impl FnOnce(&Replica) -> Result<JobResult, String> + Send + 'static,
 ) {
     let Some(replica) = cx.jobs.replica.clone() else { return };
-    let work = move |_: &mut dyn FnMut() -> bool| -> Request {
-        let (result, data) =
-            work(&replica).unwrap_or_else(|reason| (NodeRequest::DatabaseFailed, reason.into()));
-        compat::with_data(&result, &data)
-    };
-    let work = Work::once(compat::with_data(&not_run, &[]), work);
-    cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+    let work = move || work(&replica).unwrap_or_else(JobResult::DatabaseFailed);
+    cx.jobs.background.push_back(Work::on_copy(not_run, work));
 }
 
 impl Part for Fetch {
@@ -284,8 +280,9 @@ impl Part for Fetch {
         }
         if cx.is_on_disk && cx.raft.is_some() && self.running.is_none() && self.tends_at <= cx.now {
             let upkeep = self.begin_round(cx);
-            run(cx, NodeRequest::Tended(None), move |replica| {
-                replica.tend(upkeep).map(|(report, request)| (NodeRequest::Tended(Some(report)), request))
+            run(cx, JobResult::DatabaseChecked { report: None, request: Bytes::new() }, move |replica| {
+                let (report, request) = replica.tend(upkeep)?;
+                Ok(JobResult::DatabaseChecked { report: Some(report), request })
             });
         }
     }

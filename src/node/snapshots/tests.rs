@@ -160,8 +160,10 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     let put = kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
     let delete = Transaction::new().then(Operation::delete("k")).encode();
     // At this feature level, the rejection has the form that every release can decode.
-    assert_eq!(execute(&mut node, put.clone()), Some(Reply::Rejected(rejection::disk_full())));
-    assert_eq!(rejection::carried(rejection::disk_full()), Rejection::DiskFull);
+    assert_eq!(
+        execute(&mut node, put.clone()),
+        Some(Reply::Rejected(rejection::encode(Rejection::DiskFull, 1)))
+    );
     assert!(matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. })));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
     assert!(node.state.snapshots.deadline(&node.cx).is_some(), "it tries again");

@@ -33,7 +33,8 @@ use crate::formation::FormationState;
 use crate::node::context::Context;
 use crate::node::membership::join::JoinState;
 use crate::node::parts::Part;
-use crate::node::{Message, SnapshotMessage, SnapshotMeta};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 
 /// Maximum number of parts in flight to one follower.
@@ -211,7 +212,7 @@ impl Transfers {
             let end = outgoing.parcel.length.min(offset + part_bytes);
             let bytes = outgoing.state.slice(to_usize(offset)..to_usize(end));
             let parcel = outgoing.parcel.clone();
-            cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }));
+            cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset, bytes }));
             outgoing.sent = end;
             if end == offset {
                 break;
@@ -293,7 +294,7 @@ impl Transfers {
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
         outgoing.is_probing = true;
         let (parcel, offset) = (outgoing.parcel.clone(), outgoing.parcel.length);
-        cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
+        cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
     }
 
     fn part_arrives(
@@ -487,10 +488,10 @@ fn admit_parcel(
 pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
     let until = to_u64(snapshot.state.len());
     let at = snapshot.at;
-    cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done: true }));
+    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
 }
 
 fn acknowledge(cx: &mut Context, to: NodeId, parcel: &SnapshotMeta, until: u64, is_done: bool) {
     let SnapshotMeta { term, at, .. } = *parcel;
-    cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done }));
+    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done }));
 }

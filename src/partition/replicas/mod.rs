@@ -48,6 +48,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | [`io`] | messages between nodes, requests of producers and consumers, and outputs |
+//! | `traffic` | the same messages and outputs inside the crate, with probes |
 //! | `hosted` | one replica, with the followers and consumers that wait for it |
 //! | `following`, `upstreams` | sending and retrying fetches |
 //! | `serving` | responses to followers |
@@ -73,6 +74,7 @@ mod reading;
 mod serving;
 mod settings;
 mod tail;
+pub(crate) mod traffic;
 mod upstreams;
 mod wall;
 mod window;
@@ -88,9 +90,10 @@ use self::hosted::{Hosted, PendingRead};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::Mailboxes;
 use self::tail::Tails;
+use self::traffic::{Action, Traffic};
 use self::upstreams::Upstreams;
 use self::wall::WallClock;
-use self::window::{PROBE, Windows};
+use self::window::Windows;
 use super::log::{Change, Read, Stored, What};
 use super::metadata::{Alteration, Metadata, Refusal};
 use super::replica::io::{Effect, Fetch};
@@ -156,7 +159,7 @@ pub struct Replicas {
     /// Number of waiting producers.
     producers: usize,
     proposals: Vec<Alteration>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<Action>,
 }
 
 impl Replicas {
@@ -355,26 +358,28 @@ impl Replicas {
     }
 
     fn change(&mut self, partition: PartitionId, what: What) {
-        self.outputs.push_back(Output::Change(Change { partition, what }));
+        self.outputs.push_back(Action::Other(Output::Change(Change { partition, what })));
     }
 
     /// Handles a message from another node.
-    pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        match message {
-            Message::Fetch(fetches) => self.handle_fetches(now, from, fetches),
-            Message::Fetched(deliveries) => {
+    pub(crate) fn handle_traffic(&mut self, now: Instant, from: NodeId, traffic: Traffic) {
+        match traffic {
+            Traffic::Replication(Message::Fetch(fetches)) => self.handle_fetches(now, from, fetches),
+            Traffic::Replication(Message::Fetched(deliveries)) => {
                 if deliveries.iter().any(|delivery| !delivery.records.is_empty()) {
                     self.upstreams.postpone(now, from, &self.settings);
                 }
                 for delivery in deliveries {
-                    if delivery.partition == PROBE {
-                        self.handle_echo(from, delivery.fetched.fetch);
-                    } else {
-                        self.take_delivery(from, delivery);
-                    }
+                    self.take_delivery(from, delivery);
                 }
             }
+            Traffic::Probe(probe) => self.send(from, Traffic::Echo(probe)),
+            Traffic::Echo(probe) => self.handle_echo(from, probe),
         }
+    }
+
+    fn send(&mut self, to: NodeId, traffic: Traffic) {
+        self.outputs.push_back(Action::Send { to, traffic });
     }
 
     /// Handles the rejection of an ISR change that a replica proposed.
@@ -439,14 +444,14 @@ impl Replicas {
             }
         }
         for (to, fetches) in fetches {
-            self.outputs.push_back(Output::Send { to, message: Message::Fetch(fetches) });
+            self.send(to, Traffic::Replication(Message::Fetch(fetches)));
         }
         for (to, answers) in deliveries {
             self.send_deliveries(to, answers);
         }
         if !self.proposals.is_empty() {
             let proposals = core::mem::take(&mut self.proposals);
-            self.outputs.push_back(Output::Propose(proposals));
+            self.outputs.push_back(Action::Other(Output::Propose(proposals)));
         }
         count.min(most)
     }
@@ -542,8 +547,7 @@ impl Replicas {
         }
     }
 
-    /// Takes the next output.
-    pub fn poll(&mut self) -> Option<Output> {
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.outputs.pop_front()
     }
 
@@ -594,7 +598,7 @@ impl Replicas {
 
     fn reply(&mut self, request: RequestId, answer: Result<io::Answer, PartitionRequestError>) {
         if let Some(answer) = self.mailboxes.deliver(request, answer) {
-            self.outputs.push_back(Output::Reply { request, answer });
+            self.outputs.push_back(Action::Other(Output::Reply { request, answer }));
         }
     }
 

@@ -5,6 +5,7 @@ use core::ops::Range;
 use super::Replicas;
 use super::hosted::{Hosted, PendingRead, Reader};
 use super::io::Output;
+use super::traffic::Action;
 use crate::base::id::{Offset, PartitionId, ReadId};
 use crate::base::knobs::Knob;
 use crate::partition::log::Read;
@@ -73,7 +74,7 @@ impl Replicas {
         if self.reads.len() - self.later_reads.len() < Knob::DiskReads.or(READS_MAX)
             && let Some((id, read)) = self.later_reads.pop_front()
         {
-            self.outputs.push_back(Output::Read { id, read });
+            self.outputs.push_back(Action::Other(Output::Read { id, read }));
         }
     }
 

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use super::Replicas;
 use super::hosted::{Parked, Reader};
-use super::io::{Delivery, Message, Output};
+use super::io::{Delivery, Message};
 use super::reading::RecordSource;
 use super::tail::length;
-use super::window::{PROBE, WindowProgress};
+use super::traffic::{Traffic, WindowProbe};
+use super::window::WindowProgress;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::time::Instant;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
@@ -31,14 +32,14 @@ impl Replicas {
             needs_probe |= self.serve(now, from, id, fetch) == WindowProgress::Stalled;
         }
         if needs_probe && let Some(session) = self.session {
-            let message = Message::Fetch(vec![(PROBE, self.windows.next_probe(session))]);
-            self.outputs.push_back(Output::Send { to: from, message });
+            let probe = self.windows.next_probe(session);
+            self.send(from, Traffic::Probe(probe));
         }
     }
 
     /// Handles the echo of a probe. A follower that still lacks records from before the probe is made to fetch them at
     /// once, by an answer that only repeats what it knows.
-    pub(super) fn handle_echo(&mut self, from: NodeId, probe: Fetch) {
+    pub(super) fn handle_echo(&mut self, from: NodeId, probe: WindowProbe) {
         // An earlier process of this node has used the same numbers.
         if self.session != Some(probe.session) {
             return;
@@ -183,14 +184,14 @@ impl Replicas {
             let length = length(&delivery.records);
             if bytes + length > bytes_max && !open.is_empty() {
                 let message = Message::Fetched(core::mem::take(&mut open));
-                self.outputs.push_back(Output::Send { to, message });
+                self.send(to, Traffic::Replication(message));
                 bytes = 0;
             }
             bytes += length;
             open.push(delivery);
         }
         if !open.is_empty() {
-            self.outputs.push_back(Output::Send { to, message: Message::Fetched(open) });
+            self.send(to, Traffic::Replication(Message::Fetched(open)));
         }
     }
 }

@@ -21,20 +21,17 @@
 //!     ├─ records ─────────────────────────────────►│
 //! ```
 //!
-//! A probe is a fetch of a partition that cannot exist. Nodes of every version reject it, and the rejection contains
-//! the fetch. A lost probe or echo is replaced at the next repeated fetch. Reordered messages cost a duplicate at most.
+//! A lost probe or echo is replaced at the next repeated fetch. Reordered messages cost a duplicate at most.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::traffic::WindowProbe;
 use crate::base::flow::Window;
-use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, TopicId};
+use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
 use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
-
-/// Partition that a probe fetches. No topic has this ID, since no log entry has the index 0.
-pub(super) const PROBE: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };
 
 /// Bytes in flight to each follower.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -181,19 +178,18 @@ impl Windows {
         if arrived > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
 
-    /// Returns the next probe of the leader with this session. Its offset is its number.
-    pub(super) fn next_probe(&mut self, session: NodeEpoch) -> Fetch {
+    /// Returns the next probe of the leader with this session.
+    pub(super) fn next_probe(&mut self, session: NodeEpoch) -> WindowProbe {
         self.probes += 1;
-        let (leader_epoch, at) = (LeaderEpoch::default(), Offset::new(self.probes));
-        Fetch { session, leader_epoch, at, last_epoch: None, knows: Default::default() }
+        WindowProbe { session, number: self.probes }
     }
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
     /// acknowledged, each of them once.
-    pub(super) fn note_echo(&mut self, node: NodeId, probe: Fetch) -> Vec<(PartitionId, Fetch)> {
+    pub(super) fn note_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
         let before = follower.echoed;
-        follower.echoed = before.max(probe.at.value());
+        follower.echoed = before.max(probe.number);
         let is_passed = |piece: &Piece| before < piece.probe && piece.probe <= follower.echoed;
         let passed = follower.in_flight.iter().filter(|(_, sent)| sent.pieces.front().is_some_and(is_passed));
         passed.map(|(partition, sent)| (*partition, sent.fetch)).collect()

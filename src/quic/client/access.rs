@@ -8,7 +8,7 @@ use super::{Client, Wire};
 use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
 use crate::client::ClientError;
 use crate::node::Reply;
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 
 /// Maximum time to wait for the certificate of one member.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,8 +37,8 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.carry_out(|| NodeRequest::Policy.into()).await?;
-        let Reply::Answer { answer, .. } = &reply else { return Err(ClientError::unexpected(&reply).into()) };
-        Ok(compat::decode(answer).ok_or(PolicyError::FeatureLevel)?)
+        let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
+        Ok(reply.node_answer().ok_or(PolicyError::FeatureLevel)?)
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -102,8 +102,8 @@ impl Client {
         match self.carry_out(|| NodeRequest::ChangePolicy(change.clone()).into()).await? {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
-            Reply::Answer { answer, .. } => {
-                Err(compat::decode(&answer).unwrap_or(PolicyError::FeatureLevel).into())
+            reply @ Reply::Answer { .. } => {
+                Err(reply.node_answer().unwrap_or(PolicyError::FeatureLevel).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

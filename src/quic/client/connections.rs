@@ -15,7 +15,7 @@ use crate::application::access::CertificateId;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::lock;
 use crate::client::Failure;
-use crate::node::compat::exchange::Direction;
+use crate::node::protocol::request::Direction;
 use crate::node::{Caller, Members, Request};
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;

@@ -17,7 +17,7 @@ use super::Client;
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
 use crate::client::{Channel, Failure, Outcome};
-use crate::node::compat::exchange::Direction;
+use crate::node::protocol::request::Direction;
 use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::Addressed;
 

@@ -8,7 +8,7 @@ use super::Recorded;
 use super::session::PAUSE;
 use crate::application::kv::{Answer, Query, Range, decode_answer};
 use crate::base::id::{LogIndex, PeerName};
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{Health, MachineStatus, Reply, Request, Status};
 use crate::quic::{Client, ClientError};
 use crate::raft::Entry;
@@ -38,7 +38,7 @@ impl Client {
     ///
     /// Fails like [`Client::status`].
     pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
-        let reply = self.request(address, NodeRequest::Machine.into()).await?;
+        let reply = self.request(address, NodeRequest::Health.into()).await?;
         match Health::of_reply(&reply) {
             Some(health) => Ok(Some(health)),
             None => machine_in(reply).map(|_| None),
@@ -56,7 +56,7 @@ impl Client {
         &self,
         address: &PeerName,
     ) -> Result<Option<MachineStatus>, ClientError> {
-        machine_in(self.request(address, NodeRequest::Machine.into()).await?)
+        machine_in(self.request(address, NodeRequest::Health.into()).await?)
     }
 
     /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
@@ -89,7 +89,7 @@ impl Client {
                 return Err(ClientError::StateUnreadable(index));
             }
             sleep(PAUSE).await;
-            request = NodeRequest::Machine;
+            request = NodeRequest::Health;
         }
     }
 
@@ -159,7 +159,7 @@ impl Client {
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 fn machine_in(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {
-        Reply::Answer { answer, .. } => Ok(compat::decode(&answer)),
+        Reply::Answer { .. } => Ok(reply.node_answer()),
         Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(ClientError::unexpected(&other)),
     }

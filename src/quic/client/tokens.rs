@@ -13,7 +13,7 @@ use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
     ReplacedMember, TokenStatus, shown_id,
 };
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, Members, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
@@ -131,7 +131,7 @@ impl Client {
     pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
         // This makes the leader the preferred node.
         self.members().await?;
-        let reply = self.carry_out(|| NodeRequest::Machine.into()).await?;
+        let reply = self.carry_out(|| NodeRequest::Health.into()).await?;
         Ok(Health::of_reply(&reply).map(|health| health.pending_joins).unwrap_or_default())
     }
 
@@ -161,8 +161,8 @@ impl Client {
         let reply = self
             .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(newcomer)).into())
             .await?;
-        let Reply::Answer { answer, .. } = &reply else { return Err(unexpected(&reply)) };
-        match compat::decode(answer) {
+        let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
+        match reply.node_answer() {
             Some(EnrollmentResponse::Preview(former)) => Ok(former),
             Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
             other => Err(unexpected(&other)),
@@ -211,9 +211,9 @@ impl Client {
         let (request, until) = (Request::from(NodeRequest::Enroll(order)), Instant::now() + self.patience());
         while Instant::now() < until {
             let reply = self.carry_out(|| request.clone()).await?;
-            let Reply::Answer { answer, .. } = reply else { return Err(unexpected(&reply)) };
+            let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the question to its state machine.
-            match compat::decode(&answer).ok_or(JoinRefusal::FeatureLevel)? {
+            match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(PAUSE).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
                 answer @ (EnrollmentResponse::Done

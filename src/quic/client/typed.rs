@@ -20,7 +20,7 @@ use crate::base::codec;
 use crate::base::id::LogIndex;
 use crate::client::{Failure, check_length};
 use crate::cluster_state::session::Proposal;
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 
@@ -141,7 +141,7 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if that takes longer than the client's timeout, or if the client is not that
     /// of a [`RaftNode`](crate::RaftNode).
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ClientError> {
-        self.ask_own(|| NodeRequest::Applied(index).into()).await.map(drop)
+        self.ask_own(|| NodeRequest::AwaitApplied(index).into()).await.map(drop)
     }
 
     /// Runs an encoded query on the node in this process, as soon as that has applied the log up to `after`.
@@ -261,8 +261,8 @@ impl<T: Replicated> TypedClient<'_, T> {
 
     /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
     async fn version_without_machine(&self) -> Result<u16, ClientError> {
-        let reply = self.client.carry_out(|| NodeRequest::Machine.into()).await?;
-        let status = if let Reply::Answer { answer, .. } = reply { compat::decode(&answer) } else { None };
+        let reply = self.client.carry_out(|| NodeRequest::Health.into()).await?;
+        let status = reply.node_answer();
         let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
         T::rules().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
         Ok(in_force.version)

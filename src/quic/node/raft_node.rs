@@ -21,7 +21,7 @@ use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock, Disk, DriverError, Handle, Meter, Observer, Watched, recorder};
-use crate::node::compat::NodeRequest;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply, Request, Status};
 use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
@@ -460,7 +460,7 @@ impl RaftNode {
 
     /// Returns whether this node is ready and, if not, why. Returns `None` if the node has stopped.
     pub async fn health(&self) -> Option<Health> {
-        Health::of_reply(&self.running.handle.request(Caller::Operator, NodeRequest::Machine.into()).await?)
+        Health::of_reply(&self.running.handle.request(Caller::Operator, NodeRequest::Health.into()).await?)
     }
 
     /// Waits until the node stops by itself, for example because it was removed or its disk failed.

@@ -133,7 +133,7 @@ use self::links::Links;
 use self::machines::Machines;
 use self::procedures::Procedures;
 use self::promises::Promises;
-use self::read_indexes::{ReadIndexes, is_probe};
+use self::read_indexes::ReadIndexes;
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
 use self::steps::Steps;
@@ -626,7 +626,8 @@ impl Checkers {
             self.disruption.hears(node, from, message);
             self.votes.iter_mut().for_each(|votes| votes.hears(node, message, self.now));
             self.cluster_time.iter_mut().for_each(|time| time.hears(node, message, self.now));
-        } else if matches!(message, Message::ReadIndexAt { call, .. } if is_probe(*call))
+        } else if matches!(message, Message::ReadIndexAt { .. })
+            && message.is_probe()
             && from != self.latest_leader.1
         {
             self.readiness.misled(node, self.now);

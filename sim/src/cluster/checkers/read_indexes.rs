@@ -10,11 +10,6 @@ use rivven_cluster::node::{CallId, Input, Message, Output, Reply, Request};
 
 use super::{Rule, Verdict, broken};
 
-/// Checks whether a request for a read index is a readiness probe, on which no read depends.
-pub fn is_probe(call: CallId) -> bool {
-    call.number >> 63 == 1
-}
-
 /// Remembers the commit index of the cluster at the start of each read.
 #[derive(Clone, Default)]
 pub struct ReadIndexes {
@@ -44,7 +39,7 @@ impl ReadIndexes {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other output concerns reads")]
     pub fn output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
         let (due, found, what) = match output {
-            Output::Send { message: Message::ReadIndex(call), .. } if !is_probe(*call) => {
+            Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
                 self.calls.entry(key(*call)).or_insert(committed);
                 return Ok(());
             }

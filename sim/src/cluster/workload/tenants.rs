@@ -313,7 +313,7 @@ impl Tenant {
         let request = if self.actor.has_access_control()
             && (self.actor.one_in(2) || matches!(question, Question::Delete(_)))
         {
-            Request::exchange_of(self.actor.below(u64::MAX), (partition, record.leader_epoch), question)
+            Request::exchange_of(self.actor.below(u64::MAX), partition, record.leader_epoch, question)
         } else {
             ask(question.plain())
         };

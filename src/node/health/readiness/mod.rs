@@ -17,8 +17,7 @@
 //! A result outlasts an election, so the failure of the leader does not make the other nodes unready. A node that has caught
 //! up has the current membership and metadata, and reads the other conditions from them.
 //!
-//! A probe is a [`Message::ReadIndex`], which leaders of all versions answer. Its number has the highest bit set, and holds
-//! the time of the probe. A leader of this version answers it without a read round, because no read depends on it.
+//! Leaders of all releases answer a probe. One of this release needs no read round for that, because no read depends on it.
 
 use core::time::Duration;
 
@@ -27,15 +26,15 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
+use crate::node::NotReady;
 use crate::node::context::Context;
 use crate::node::membership::changes::enrolling::has_replicas_for;
 use crate::node::parts::Part;
-use crate::node::{CallId, Message, NotReady};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::Probe;
 use crate::partition::metadata::{FenceReason, NodeState};
 use crate::raft::{Membership, SoftState};
 
-/// Bit in the number of a call that distinguishes a probe from a read.
-const PROBE: u64 = 1 << 63;
 /// Shortest interval between successful probes. It is the longest election timeout if that is longer.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Number of intervals within which a node must apply what was committed when it sent a probe.
@@ -54,27 +53,31 @@ pub(in crate::node) struct Readiness {
     caught_up: Option<Instant>,
 }
 
-/// Checks whether a request for a read index is a probe.
-pub(in crate::node) fn is_probe(call: CallId) -> bool {
-    call.number & PROBE != 0
-}
-
 /// Sends a probe. Only the answer of the leader has an index.
 pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
-    cx.send_to(to, Message::ReadIndex(cx.call_id(PROBE | micros(cx.now))));
+    let probe = Probe { node: cx.config.id, boot: cx.boot, sent_micros: micros(cx.now) };
+    cx.send_to(to, PeerMessage::Probe(probe));
 }
 
 /// Answers the probe of another node.
-pub(in crate::node) fn answer_probe(cx: &mut Context, from: NodeId, call: CallId) {
-    let index = commit_index(cx);
-    cx.send_to(from, Message::ReadIndexAt { call, index });
+pub(in crate::node) fn answer_probe(cx: &mut Context, from: NodeId, probe: Probe) {
+    let commit = commit_index(cx);
+    cx.send_to(from, PeerMessage::ProbeAnswer { probe, commit });
 }
 
 impl Readiness {
-    /// Handles the leader's answer to a probe.
-    pub(in crate::node) fn handle_answer(&mut self, cx: &Context, call: CallId, index: Option<LogIndex>) {
-        let probed = Instant::ORIGIN + Duration::from_micros((call.number & !PROBE).min(micros(cx.now)));
-        self.set_target(cx, index, probed);
+    /// Handles the answer to a probe, if the leader has sent it to this process.
+    pub(in crate::node) fn handle_answer(
+        &mut self,
+        cx: &Context,
+        from: NodeId,
+        probe: Probe,
+        commit: Option<LogIndex>,
+    ) {
+        if probe.node == cx.config.id && probe.boot == cx.boot && cx.leader() == Some(from) {
+            let probed = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(micros(cx.now)));
+            self.set_target(cx, commit, probed);
+        }
     }
 
     fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed: Instant) {

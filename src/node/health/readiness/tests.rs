@@ -3,7 +3,7 @@
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::cluster_state::session::Proposal;
-use crate::node::compat::NodeRequest;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::tests::start_with_replicas;
 use crate::node::{Caller, Config, Health, Lane, Limits, Reply, Request};
@@ -46,7 +46,7 @@ fn a_new_cluster_of_one_node_becomes_ready() {
     let mut cluster = Cluster::new(1, Limits::default(), ());
     cluster.start(1, KeyValue::default()).unwrap();
     let health = |cluster: &mut Cluster<KeyValue>| {
-        let reply = cluster.ask(1, Caller::Client, NodeRequest::Machine.into());
+        let reply = cluster.ask(1, Caller::Client, NodeRequest::Health.into());
         Health::of_reply(&reply).unwrap().ready
     };
     assert_eq!(ready(&cluster, 1), Err(NotReady::NoCluster));

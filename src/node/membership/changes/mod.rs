@@ -39,11 +39,11 @@ use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
-use crate::node::context::{Context, UNCLAIMED};
+use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::requests::authority::is_revoked;
 use crate::node::requests::proposals::Proposals;
-use crate::node::{Caller, MemberStatus, Members, Message, Notice, Output, Rejection, Reply, api};
+use crate::node::{Caller, MemberStatus, Members, Output, Rejection, Reply, api};
 use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 
 /// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
@@ -191,7 +191,7 @@ impl MemberTracker {
         let listing = match cx.listed(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
-            None => Listing { address, token: UNCLAIMED, votes },
+            None => Listing::unclaimed(address, votes),
         };
         match self.judge(cx, proposals, &change).and_then(|()| decide(cx, node, listing)) {
             Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
@@ -478,17 +478,15 @@ fn patience(cx: &Context) -> Duration {
 
 /// Checks that a node has announced itself, and is listed as voting or as a standby.
 fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
-    cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
+    cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
 }
 
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
 fn invite_newcomers(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
-    let awaited = listings.filter(|(_, listing)| listing.token == UNCLAIMED).map(|(node, _)| node);
+    let awaited = listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node);
     for to in awaited.collect::<Vec<NodeId>>() {
-        let (leader, address) = (cx.config.id, cx.config.address.clone());
-        let notice = Notice::Ask { leader, address };
-        cx.send_to(to, Message::Notice { to, token: UNCLAIMED, notice });
+        cx.tell_address(to, cx.config.id, cx.config.address.clone());
     }
 }
 
@@ -527,7 +525,7 @@ pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Lis
     let is_member = membership.is_some_and(|membership| membership.contains(node));
     let votes = match cx.listed(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
-        Some(known) if known.token == UNCLAIMED => known.votes && announced.votes,
+        Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
         Some(known) if is_member => known.votes,
         // A founding member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,

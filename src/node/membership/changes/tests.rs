@@ -8,6 +8,7 @@ use crate::base::machine::Machine as _;
 use crate::formation::Refusal;
 use crate::node::tests::{catch_up, hear, id, leader, messages, settle, told_by_2};
 use crate::node::{CallId, Input, Life, Node};
+use crate::node::{Message, Notice};
 use crate::raft::Body;
 
 fn listing(number: u64, token: u64) -> Listing {

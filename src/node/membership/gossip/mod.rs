@@ -27,7 +27,8 @@ use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::description::Description;
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{Gossip, GossipMember, GossipStatus, Message};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{Gossip, GossipMember, GossipStatus};
 use crate::swim::{self, Lifecycle, Start, Swim};
 
 /// Maximum number of members in a status.
@@ -99,7 +100,7 @@ impl GossipState {
         let address = swim.record().address;
         let is_live = swim.member(node).is_some_and(|member| member.state.is_live());
         if !is_live && !self.is_leaving {
-            cx.send_to(node, Message::Meet { address });
+            cx.send_to(node, PeerMessage::Meet { address });
         }
     }
 

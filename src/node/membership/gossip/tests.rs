@@ -5,6 +5,7 @@ use crate::application::kv::KeyValue;
 use crate::base::id::{RequestId, Token};
 use crate::base::rng::Seed;
 use crate::node::Config;
+use crate::node::Message;
 use crate::node::tests::{self, formed, hear, id, replies, settle};
 use crate::node::{Caller, Durable, Input, LinkState, Node, Output, Rejection, Reply, Request};
 use crate::swim::{CallId, Card, Epoch, Question, Record};

@@ -34,10 +34,10 @@ use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
 use crate::formation::{self, FormationState, Refusal};
-use crate::node::context::{Context, UNCLAIMED};
-use crate::node::gate::OutboundMessage;
+use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{CallId, Life, Message, Notice, Peer};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{CallId, Life, Notice, Peer};
 use crate::raft::{self, Change, ChangeError, SoftState, Step};
 use crate::swim;
 
@@ -127,7 +127,7 @@ impl JoinState {
             | FormationState::Removed => Life::Member,
         };
         let proves = self.proves;
-        let message = Message::Announce { listing: cx.listing(), life, proves };
+        let message = PeerMessage::Announce { listing: cx.listing(), life, proves };
         let is_member = |raft: &raft::Raft| raft.membership().contains(cx.config.id);
         let is_member = cx.raft.as_ref().is_some_and(is_member);
         match reached_leader(cx).filter(|_| is_member) {
@@ -140,7 +140,7 @@ impl JoinState {
                 let names: Vec<PeerName> = cx.links.connected().cloned().collect();
                 for name in names {
                     let (to, message) = (Peer::Address(name), message.clone());
-                    cx.send_when_durable(OutboundMessage { to, message }, None);
+                    cx.send_when_durable(to, message, None);
                 }
             }
         }
@@ -310,8 +310,8 @@ fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
 }
 
 /// Checks that a notice is for this node and its current disk.
-pub(in crate::node) fn is_to_us(cx: &Context, to: NodeId, token: Token) -> bool {
-    to == cx.config.id && (token == UNCLAIMED || token == cx.listing().token)
+pub(in crate::node) fn is_to_us(cx: &Context, to: NodeId, token: Option<Token>) -> bool {
+    to == cx.config.id && token.is_none_or(|token| token == cx.listing().token)
 }
 
 pub(in crate::node) fn next_join_step(
@@ -355,8 +355,8 @@ pub(in crate::node) fn next_join_step(
             Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
         };
     }
-    let expected = known.map_or(Token::default(), |known| known.token);
-    if expected != listing.token && expected != UNCLAIMED {
+    let expected = known.map_or(Some(Token::default()), Listing::claimed_by);
+    if expected.is_some_and(|expected| expected != listing.token) {
         return join_step_for_other_disk(cx, tracker, from, life);
     }
     if known != Some(&listing) {

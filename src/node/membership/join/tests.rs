@@ -9,6 +9,7 @@ use crate::application::state_machine::StateMachine as _;
 use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation::VoterSet;
+use crate::node::Message;
 use crate::node::tests::{config, id, messages, settle};
 use crate::node::{Durable, Input, LinkState, Node, Output};
 use crate::raft::{BIRTH, HardState, Membership, Snapshot};

@@ -28,9 +28,6 @@
 //! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
 //! founding nodes break a tie. In the second case, it is the one whose leader does not know the other leader, because
 //! the other cluster remembers a member of this one from before.
-//!
-//! Leaders exchange their cluster times in an unsolicited response that holds a timestamped entry. Earlier releases
-//! drop such a response, whereas they would close the connection on a message of an unknown type.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -40,14 +37,15 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::cluster_state::enrollment::EnrollmentRequest;
-use crate::cluster_state::session::{ClusterTime, ControlEntry, seal_listing, time_in};
+use crate::cluster_state::session::ClusterTime;
 use crate::formation::{FormationState, Refusal, VoterSet};
-use crate::node::compat::exchange::Direction;
-use crate::node::compat::{self, NodeRequest};
-use crate::node::context::{Context, UNCLAIMED};
+use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{Event, Message, Notice, Rejection, Reply, Request};
-use crate::raft::{self, Body, Content, Entry, Position, SoftState};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
+use crate::node::{Event, Notice, Rejection};
+use crate::partition::replicas::io::PartitionRequest;
+use crate::raft::{self, Body, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
 const TRIAL_FACTOR: u32 = 4;
@@ -99,55 +97,65 @@ enum ForeignNode {
 }
 
 /// Checks that only members send each other such a message.
-pub(in crate::node) fn is_between_members(message: &Message) -> bool {
+pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
     match message {
-        Message::Raft(_)
-        | Message::Transfer(_)
-        | Message::Records(_)
-        | Message::Beat(_)
-        | Message::Alterations(_)
-        | Message::Forward { .. }
-        | Message::Forwards { .. }
-        | Message::ReadIndex(_)
-        | Message::ReadIndexAt { .. } => true,
-        Message::Formation(_)
-        | Message::Announce { .. }
-        | Message::Notice { .. }
-        | Message::Meet { .. }
-        | Message::Dismissed { .. }
-        | Message::Forwarded { .. } => false,
+        PeerMessage::Raft(_)
+        | PeerMessage::Snapshot(_)
+        | PeerMessage::StateTransfer(_)
+        | PeerMessage::Replicas(_)
+        | PeerMessage::Repair(_)
+        | PeerMessage::Beat(_)
+        | PeerMessage::Alterations(_)
+        | PeerMessage::Forward { .. }
+        | PeerMessage::Forwards { .. }
+        | PeerMessage::ReadIndex(_)
+        | PeerMessage::ReadIndexAt { .. }
+        | PeerMessage::Probe(_)
+        | PeerMessage::ProbeAnswer { .. } => true,
+        PeerMessage::Formation(_)
+        | PeerMessage::Announce { .. }
+        | PeerMessage::Notice { .. }
+        | PeerMessage::Meet { .. }
+        | PeerMessage::Dismissed { .. }
+        | PeerMessage::Forwarded { .. }
+        | PeerMessage::Introduction(_)
+        | PeerMessage::Behind
+        | PeerMessage::OlderCluster { .. }
+        | PeerMessage::ClusterAge { .. }
+        | PeerMessage::Unknown => false,
     }
 }
 
 /// Checks whether a request changes the cluster. Proposals do not count, because their leader checks them.
-fn is_change(request: &Request) -> bool {
+fn is_change(request: &RemoteRequest) -> bool {
     match request {
-        Request::AddMember { .. } | Request::ChangeMembers(_) => true,
-        Request::Ask { .. } | Request::QueryStale { .. } => {
-            let deletes = || request.exchange().is_some_and(|exchange| exchange.deletions().next().is_some());
-            let changes_access = matches!(
-                NodeRequest::of(request).flatten(),
-                Some(
-                    NodeRequest::ChangePolicy(_)
-                        | NodeRequest::Enroll(
-                            EnrollmentRequest::Change(_)
-                                | EnrollmentRequest::Admit(_)
-                                | EnrollmentRequest::AdmitProved(..)
-                        )
-                )
-            );
-            changes_access || request.direction() == Some(Direction::Write) || deletes()
+        RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,
+        RemoteRequest::Partition { request, .. } => matches!(request, PartitionRequest::Produce(_)),
+        RemoteRequest::Exchange(direction, exchange) => {
+            *direction == Direction::Write || exchange.deletions().next().is_some()
         }
-        Request::Propose(_)
-        | Request::Query { .. }
-        | Request::Status
-        | Request::Entries { .. }
-        | Request::Members
-        | Request::HandOver { .. }
-        | Request::Record
-        | Request::Metadata
-        | Request::FollowMetadata { .. }
-        | Request::Explain { .. } => false,
+        RemoteRequest::Node(request) => matches!(
+            request,
+            NodeRequest::ChangePolicy(_)
+                | NodeRequest::Enroll(
+                    EnrollmentRequest::Change(_)
+                        | EnrollmentRequest::Admit(_)
+                        | EnrollmentRequest::AdmitProved(..)
+                )
+        ),
+        RemoteRequest::Propose(_)
+        | RemoteRequest::Query(_)
+        | RemoteRequest::QueryStale(_)
+        | RemoteRequest::Status
+        | RemoteRequest::Entries { .. }
+        | RemoteRequest::Members
+        | RemoteRequest::HandOver { .. }
+        | RemoteRequest::WriteFlight
+        | RemoteRequest::Metadata
+        | RemoteRequest::FollowMetadata { .. }
+        | RemoteRequest::Explain { .. }
+        | RemoteRequest::Unknown
+        | RemoteRequest::Illegal => false,
     }
 }
 
@@ -192,7 +200,7 @@ impl OtherClusters {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        message: &Message,
+        message: &PeerMessage,
     ) -> bool {
         if !is_between_members(message) {
             return false;
@@ -208,8 +216,8 @@ impl OtherClusters {
     /// Checks whether the sender acts as a member of this cluster but has never been one.
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
-    fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &Message) -> bool {
-        let (Some(raft), Message::Raft(message)) = (&cx.raft, message) else { return false };
+    fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
+        let (Some(raft), PeerMessage::Raft(message)) = (&cx.raft, message) else { return false };
         let (own, membership) = (cx.config.id, raft.membership());
         if membership.has_known(from) {
             return false;
@@ -287,10 +295,8 @@ impl OtherClusters {
     }
 
     /// Records for how long another cluster has had a leader, as reported by that leader.
-    pub(in crate::node) fn hear_time(&mut self, cx: &mut Context, from: NodeId, reply: &Reply) {
-        let Reply::Entries(entries) = reply else { return };
-        let time = entries.first().and_then(|entry| time_in(entry.command()?));
-        if let (Some(time), Some(ForeignNode::OtherFounders(founders, _))) = (time, self.met.get(&from)) {
+    pub(in crate::node) fn hear_time(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+        if let Some(ForeignNode::OtherFounders(founders, _)) = self.met.get(&from) {
             let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
             self.note_stranger(cx, from, stranger);
         }
@@ -324,7 +330,11 @@ impl OtherClusters {
     }
 
     /// Checks the same for a request, unless it is a proposal or changes nothing.
-    pub(in crate::node) fn check_request(&self, cx: &Context, request: &Request) -> Result<(), Rejection> {
+    pub(in crate::node) fn check_request(
+        &self,
+        cx: &Context,
+        request: &RemoteRequest,
+    ) -> Result<(), Rejection> {
         self.check_gives_way(cx).or_else(|rejection| if is_change(request) { Err(rejection) } else { Ok(()) })
     }
 }
@@ -337,7 +347,7 @@ impl Part for OtherClusters {
     fn handle_timeout(&mut self, cx: &mut Context) {
         if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.reports_at <= cx.now) {
             self.reports_at = cx.now + cx.election_timeout().min(MEMORY / 2);
-            tell_members(cx, &ControlEntry::OlderCluster { node, is_final: false });
+            tell_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
 
@@ -370,14 +380,14 @@ fn announce_verdict(cx: &mut Context, older: NodeId) {
     cx.links.extend_temporary_peer(older, cx.now);
     let reason = "this node leads another cluster of the same name".to_owned();
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
-    cx.send_to(older, Message::Notice { to: older, token: UNCLAIMED, notice });
-    tell_members(cx, &ControlEntry::OlderCluster { node: older, is_final: true });
+    cx.send_to(older, PeerMessage::Notice { to: older, token: None, notice });
+    tell_members(cx, &PeerMessage::OlderCluster { node: older, is_final: true });
 }
 
-fn tell_members(cx: &mut Context, verdict: &ControlEntry) {
+fn tell_members(cx: &mut Context, verdict: &PeerMessage) {
     let members = cx.membership().into_iter().flat_map(raft::Membership::members);
     for member in members.filter(|member| *member != cx.config.id).collect::<Vec<NodeId>>() {
-        cx.send_to(member, compat::message(cx.call_id(0), [verdict.clone()]));
+        cx.send_to(member, verdict.clone());
     }
 }
 
@@ -396,10 +406,8 @@ fn report_to_leader(cx: &mut Context, stranger: NodeId) {
 /// Sends a node the time for which this cluster has had a leader.
 fn tell_time(cx: &mut Context, to: NodeId) {
     if let (true, Some(standing)) = (cx.leads(), cx.standing()) {
-        let command = seal_listing(cx.cluster_time(), cx.config.id, cx.listing());
-        let at = Position { index: cx.applied, term: standing.term };
-        let reply = Box::new(Reply::Entries(vec![Entry { at, content: Content::Command(command) }]));
-        cx.send_to(to, Message::Forwarded { call: cx.call_id(0), reply });
+        let applied = Position { index: cx.applied, term: standing.term };
+        cx.send_to(to, PeerMessage::ClusterAge { time: cx.cluster_time(), listing: cx.listing(), applied });
     }
 }
 

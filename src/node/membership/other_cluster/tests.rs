@@ -5,13 +5,15 @@ use core::time::Duration;
 use super::*;
 use crate::application::access::{Change, Revocation};
 use crate::application::kv::KeyValue;
+use crate::base::id::BootId;
 use crate::base::id::{LogIndex, PartitionId, RequestId, Term, TopicId};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::catch_up;
 use crate::node::tests::cluster::Cluster;
 use crate::node::tests::{elected, formed, hear, id, leader, messages, replies, settle, start};
-use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
+use crate::node::{Caller, Input, Node, Output, Peer};
+use crate::node::{Message, Reply, Request, compat};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::raft::{Message as RaftMessage, Step};
@@ -111,19 +113,13 @@ fn younger_cluster_changes_neither_its_policy_nor_its_members() {
 fn follower_adopts_the_verdict_of_its_leader() {
     let mut leader = established();
     let told = keeps_leading(&mut leader, 9);
-    let verdict =
-        compat::message(leader.cx.call_id(0), [ControlEntry::OlderCluster { node: id(9), is_final: true }]);
-    assert!(told.contains(&Output::Send { to: Peer::Node(id(2)), message: verdict }), "{told:?}");
+    let verdict = |from| encoded(from, PeerMessage::OlderCluster { node: id(9), is_final: true });
+    assert!(told.contains(&Output::Send { to: Peer::Node(id(2)), message: verdict(1) }), "{told:?}");
 
     let mut follower = start(formed(), Instant::ORIGIN);
     settle(&mut follower);
     hear(&mut follower, 2, Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() });
-    let call = CallId { node: id(2), ..leader.cx.call_id(0) };
-    says(
-        &mut follower,
-        2,
-        compat::message(call, [ControlEntry::OlderCluster { node: id(9), is_final: true }]),
-    );
+    says(&mut follower, 2, verdict(2));
     let refusal = follower.status().refusal;
     assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
 }
@@ -142,7 +138,11 @@ fn two_messages_of_a_deposed_leader_around_a_pause_are_no_evidence() {
 fn member_unknown_to_another_leader_reports_conflict_and_continues() {
     let mut node = established();
     let refusal = Refusal::NotTakenIn { peer: id(2), reason: String::new() };
-    says(&mut node, 2, Message::Notice { to: id(1), token: UNCLAIMED, notice: Notice::Refused(refusal) });
+    says(
+        &mut node,
+        2,
+        encoded(2, PeerMessage::Notice { to: id(1), token: None, notice: Notice::Refused(refusal) }),
+    );
     let refusal = node.status().refusal;
     assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(false), .. })), "{refusal:?}");
     assert_eq!(write(&mut node), []);
@@ -155,10 +155,13 @@ fn time(node: u64, led_for: Duration) -> Message {
         token: crate::base::id::Token::default(),
         votes: true,
     };
-    let command = seal_listing(ClusterTime::default().after(led_for), id(node), listing);
-    let entry = Entry { at: Position::default(), content: Content::Command(command) };
-    let call = CallId { node: id(node), boot: crate::base::id::BootId::new(1), number: 0 };
-    Message::Forwarded { call, reply: Box::new(Reply::Entries(vec![entry])) }
+    let time = ClusterTime::default().after(led_for);
+    encoded(node, PeerMessage::ClusterAge { time, listing, applied: Position::default() })
+}
+
+/// Encodes a message of the first process of a node.
+fn encoded(from: u64, message: PeerMessage) -> Message {
+    compat::message::encode(message, id(from), BootId::new(1))
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn follower_introduces_its_leader_to_the_other_cluster() {
     settle(&mut node);
     let outputs = says(&mut node, 9, answer_of(&[9]));
     let notice = Notice::Ask { leader: id(9), address };
-    let message = Message::Notice { to: id(2), token: UNCLAIMED, notice };
+    let message = encoded(1, PeerMessage::Notice { to: id(2), token: None, notice });
     assert!(outputs.contains(&Output::Send { to: Peer::Node(id(2)), message }), "{outputs:?}");
 }
 

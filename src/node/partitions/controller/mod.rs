@@ -9,16 +9,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, RequestId};
 use crate::base::time::Instant;
-use crate::cluster_state::session::{Ordered, Proposal};
-use crate::node::api::job::Work;
-use crate::node::context::{Context, UNCLAIMED};
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::Ordered;
+use crate::node::context::Context;
+use crate::node::context::work::Work;
 use crate::node::membership::changes::enrolling::superseded;
 use crate::node::parts::Part;
-use crate::node::requests::origin::Origin;
+use crate::node::protocol::job::JobId;
 use crate::node::upgrades::features::Registrations;
-use crate::node::{BackgroundJob, Event, Rejection, Reply};
+use crate::node::{Event, Rejection, Reply};
 use crate::partition::controller::{Controller, Heartbeat, Hint, Life, NodeObservation};
 use crate::partition::metadata::{Alteration, Command};
+use crate::partition::planner::Change;
 use crate::raft::SoftState;
 use crate::swim::State;
 
@@ -35,8 +37,8 @@ pub(in crate::node) struct Control {
     is_braking: bool,
     /// Whether the driver runs jobs in the background.
     pub(in crate::node) has_helper: bool,
-    /// Request id of the search that the driver runs.
-    search: Option<RequestId>,
+    /// The search that the driver runs.
+    search: Option<JobId>,
 }
 
 impl Control {
@@ -95,20 +97,17 @@ impl Control {
     }
 
     /// Returns the search for a plan, if the controller waits for one.
-    pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<BackgroundJob> {
+    pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<Work> {
         let controller = self.controller.as_mut()?;
         controller.search_elsewhere();
         let search = controller.take_search(cx.metadata())?;
-        Some(BackgroundJob::new(self.search?, cx.config.id, Work::Plan(search)))
+        Some(Work::Plan(self.search?, search))
     }
 
     /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
-    pub(in crate::node) fn plan_found(&mut self, id: RequestId, proposal: Proposal) {
-        let Proposal::Metadata(command) = proposal else { return };
-        let is_awaited = self.search.take_if(|search| *search == id).is_some();
-        if let (Command::SubmitPlan { changes, .. }, Some(controller), true) =
-            (*command, &mut self.controller, is_awaited)
-        {
+    pub(in crate::node) fn plan_found(&mut self, job: JobId, changes: Vec<Change>) {
+        let is_awaited = self.search.take_if(|search| *search == job).is_some();
+        if is_awaited && let Some(controller) = &mut self.controller {
             controller.found(changes);
         }
     }
@@ -131,7 +130,7 @@ impl Part for Control {
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.reviews_at = Some(cx.now + controller.interval());
         if controller.wants_search() {
-            self.search.get_or_insert(Origin::Job.id(cx.now.as_nanos()));
+            self.search.get_or_insert(JobId::at(cx.now));
         }
         self.controller = Some(controller);
         if review.is_braking && !self.is_braking {
@@ -183,8 +182,8 @@ fn observe(cx: &Context, node: NodeId) -> NodeObservation {
             State::Left => Life::Left,
         },
     });
-    let token = cx.listed(node).map(|listing| listing.token);
-    NodeObservation { is_member, token: token.filter(|token| *token != UNCLAIMED), hint }
+    let token = cx.listed(node).and_then(Listing::claimed_by);
+    NodeObservation { is_member, token, hint }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::ClusterTime;
+use crate::cluster_state::session::Proposal;
 use crate::node::tests::{config, elected, formed, id, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Partitioning, Request};
 use crate::partition::metadata::command::Registration;

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::time::Instant;
 use crate::cluster_state::session::Ordered;
-use crate::node::Message;
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::protocol::message::PeerMessage;
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Delta, NodeState};
@@ -46,7 +46,7 @@ impl HeartbeatTimer {
         if leader == cx.config.id {
             return Some(beat);
         }
-        cx.send_to(leader, Message::Beat(Box::new(beat)));
+        cx.send_to(leader, PeerMessage::Beat(Box::new(beat)));
         None
     }
 }

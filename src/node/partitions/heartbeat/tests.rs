@@ -10,6 +10,7 @@ use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
+use crate::node::Message;
 use crate::node::tests::{config, elected, formed, hear, id, replies, settle};
 use crate::node::{
     Caller, Config, Durable, Event, Input, Limits, Node, Output, Partitioning, Rejection, Reply, Request,

@@ -20,9 +20,7 @@
 //! A range that no replica can supply is tried again after the others, with a growing pause. The ranges are not durable: the
 //! next process finds them again.
 //!
-//! # Earlier versions
-//!
-//! The request is a fetch with a leader epoch that cannot exist. Earlier versions refuse it, and it has no effect there.
+//! Releases before 0.1.3 refuse the request, which counts as an answer without batches.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -31,24 +29,22 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::scrub::Scrub;
-use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, ReadId};
+use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{Config, Event, Integrity, Message, Output};
+use crate::node::protocol::Reader;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::{RepairMessage, RepairRequest};
+use crate::node::{Config, Event, Integrity, Output};
 use crate::partition::log::{Logs, Read};
 use crate::partition::records;
 use crate::partition::replica::Replica;
-use crate::partition::replica::io::{Answer, Batch, Fetch, Fetched};
+use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::replicas::io::{Delivery, Message as Records};
 use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 
-/// Leader epoch of the fetch that asks for a repair.
-const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
-/// Bit in the ID of a read for a repair. The reads of the replicas never get that far.
-const READ: u64 = 1 << 63;
 /// Time after which the next replica is asked. A later answer still counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after all ranges were tried.
@@ -80,7 +76,7 @@ pub(in crate::node) struct Repair {
     #[serde(skip)]
     task: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
-    reads: BTreeMap<NodeId, (ReadId, PartitionId, Fetch)>,
+    reads: BTreeMap<NodeId, (u64, RepairRequest)>,
     last_read: u64,
 }
 
@@ -108,21 +104,6 @@ enum Running {
     Repair(Source),
 }
 
-/// Returns whether a message between replicas belongs to a repair.
-pub(in crate::node) fn is_repair(message: &Records) -> bool {
-    match message {
-        Records::Fetch(all) => matches!(&all[..], [(_, fetch)] if fetch.leader_epoch == REPAIR),
-        Records::Fetched(all) => {
-            matches!(&all[..], [delivery] if delivery.fetched.fetch.leader_epoch == REPAIR)
-        }
-    }
-}
-
-/// Returns whether a disk read belongs to a repair.
-pub(in crate::node) fn is_repair_read(id: ReadId) -> bool {
-    id.value() & READ != 0
-}
-
 impl Repair {
     /// Starts the scrub: at once if the store has found damage while it was opened.
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>, now: Instant) -> Repair {
@@ -146,7 +127,8 @@ impl Repair {
     pub(in crate::node) fn handle_damage(
         &mut self,
         cx: &mut Context,
-        (partition, at): (PartitionId, Offset),
+        partition: PartitionId,
+        at: Offset,
         reason: String,
     ) {
         self.report(cx, reason);
@@ -203,11 +185,12 @@ impl Repair {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
-        let (partition, fetch) = (attempt.partition, request(session, attempt.offsets.clone()));
+        let request =
+            RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
         (attempt.asked, self.due) = (attempt.left.pop(), Some(cx.now + TIMEOUT));
         match attempt.asked.filter(|node| *node != cx.config.id) {
-            Some(node) => cx.send_to(node, Message::Records(Records::Fetch(vec![(partition, fetch)]))),
-            None => self.serve(cx, replicas, cx.config.id, (partition, fetch)),
+            Some(node) => cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request))),
+            None => self.serve(cx, replicas, cx.config.id, request),
         }
     }
 
@@ -234,81 +217,72 @@ impl Repair {
         (!live.is_empty()).then_some(Attempt { partition, offsets: live, asked: None, left })
     }
 
-    /// Handles a message for which [`is_repair`] holds.
     pub(in crate::node) fn handle_message(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
         from: NodeId,
-        message: Records,
+        message: RepairMessage,
     ) {
         match message {
-            Records::Fetch(all) => all.into_iter().for_each(|wanted| self.serve(cx, replicas, from, wanted)),
-            Records::Fetched(all) => all.into_iter().for_each(|found| self.take(cx, replicas, from, found)),
+            RepairMessage::Request(request) => self.serve(cx, replicas, from, request),
+            RepairMessage::Answer(request, batches) => self.take(cx, replicas, from, &request, batches),
         }
     }
 
     /// Reads the records that a node asks for.
-    fn serve(
-        &mut self,
-        cx: &mut Context,
-        replicas: &Replicas,
-        to: NodeId,
-        (partition, fetch): (PartitionId, Fetch),
-    ) {
-        let has_it = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&fetch.at);
+    fn serve(&mut self, cx: &mut Context, replicas: &Replicas, to: NodeId, request: RepairRequest) {
+        let RepairRequest { partition, offsets: Range { start, end }, .. } = request;
+        let has_it = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
         if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_it) {
-            return self.answer(cx, to, (partition, fetch), Vec::new());
+            return self.answer(cx, to, request, Vec::new());
         }
         self.last_read += 1;
-        let id = ReadId::new(READ | self.last_read);
         let bytes = cx.config.partitioning.as_ref().map_or(0, |own| own.replicas.answer_bytes);
-        self.reads.insert(to, (id, partition, fetch));
-        let read = Read { partition, from: fetch.at, until: fetch.knows.0, bytes };
-        cx.outputs.push_back(Output::Read { id, read });
+        self.reads.insert(to, (self.last_read, request));
+        let read = Read { partition, from: start, until: end, bytes };
+        cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read).into(), read });
     }
 
-    /// Handles the result of a read for which [`is_repair_read`] holds.
-    pub(in crate::node) fn handle_read(
-        &mut self,
-        cx: &mut Context,
-        id: ReadId,
-        read: Result<Vec<Batch>, String>,
-    ) {
-        let Some((to, (_, partition, fetch))) = self.reads.extract_if(.., |_, (own, ..)| *own == id).next()
-        else {
-            return;
-        };
-        match read {
-            Ok(batches) => self.answer(cx, to, (partition, fetch), batches),
-            Err(reason) => {
-                self.handle_damage(cx, (partition, fetch.at), reason);
-                self.answer(cx, to, (partition, fetch), Vec::new());
-            }
+    /// Answers the request for which the read with this number has ended.
+    pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, number: u64, batches: Vec<Batch>) {
+        if let Some((to, request)) = self.end_read(number) {
+            self.answer(cx, to, request, batches);
         }
     }
 
-    fn answer(
-        &mut self,
-        cx: &mut Context,
-        to: NodeId,
-        (partition, fetch): (PartitionId, Fetch),
-        records: Vec<Batch>,
-    ) {
+    pub(in crate::node) fn handle_unreadable(&mut self, cx: &mut Context, number: u64, reason: String) {
+        if let Some((to, request)) = self.end_read(number) {
+            self.handle_damage(cx, request.partition, request.offsets.start, reason);
+            self.answer(cx, to, request, Vec::new());
+        }
+    }
+
+    fn end_read(&mut self, number: u64) -> Option<(NodeId, RepairRequest)> {
+        let (to, (_, request)) = self.reads.extract_if(.., |_, (own, _)| *own == number).next()?;
+        Some((to, request))
+    }
+
+    fn answer(&mut self, cx: &mut Context, to: NodeId, request: RepairRequest, batches: Vec<Batch>) {
         if to != cx.config.id {
-            let answer = Answer::Matches { high_watermark: Offset::default(), start: Offset::default() };
-            let delivery = Delivery { partition, fetched: Fetched { fetch, answer }, records };
-            return cx.send_to(to, Message::Records(Records::Fetched(vec![delivery])));
+            return cx.send_to(to, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
         }
-        match span(&records) {
-            Some(readable) => self.close(cx, partition, readable),
-            None => self.give_up(cx, to, (partition, fetch.at)),
+        match span(&batches) {
+            Some(readable) => self.close(cx, request.partition, readable),
+            None => self.give_up(cx, to, &request),
         }
     }
 
     /// Handles the answer of another replica.
-    fn take(&mut self, cx: &Context, replicas: &Replicas, from: NodeId, delivery: Delivery) {
-        let Delivery { partition, fetched, records: mut batches } = delivery;
+    fn take(
+        &mut self,
+        cx: &Context,
+        replicas: &Replicas,
+        from: NodeId,
+        request: &RepairRequest,
+        mut batches: Vec<Batch>,
+    ) {
+        let partition = request.partition;
         let (replica, mut next) = (replicas.replica(partition), batches.first().map(|first| first.first));
         let is_usable = |batch: &&Batch| {
             replica.is_some_and(|replica| is_part_of(batch, replica))
@@ -320,12 +294,13 @@ impl Repair {
             Some(offsets) => {
                 (self.copy, self.due) = (Some((Source { partition, offsets, from }, batches)), None)
             }
-            None => self.give_up(cx, from, (partition, fetched.fetch.at)),
+            None => self.give_up(cx, from, request),
         }
     }
 
     /// Stops waiting for a node that cannot supply the records at an offset.
-    fn give_up(&mut self, cx: &Context, node: NodeId, wanted: (PartitionId, Offset)) {
+    fn give_up(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
+        let wanted = (request.partition, request.offsets.start);
         let is_awaited = |it: &Attempt| it.asked == Some(node) && (it.partition, it.offsets.start) == wanted;
         if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
             self.due = Some(cx.now);
@@ -385,11 +360,6 @@ impl Part for Repair {
 
     /// The work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
     fn handle_timeout(&mut self, _: &mut Context) {}
-}
-
-/// Returns the fetch that asks for the batches with these offsets.
-fn request(session: NodeEpoch, Range { start, end }: Range<Offset>) -> Fetch {
-    Fetch { session, leader_epoch: REPAIR, at: start, last_epoch: None, knows: (end, Offset::default()) }
 }
 
 /// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.

@@ -2,12 +2,16 @@
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::id::{BootId, NodeEpoch};
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Caller, Input, Limits, Partitioning, Rejection, Reply, Request};
+use crate::node::{Message, compat};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
+use crate::partition::replica::io::Answer;
+use crate::partition::replicas::io::Message as Records;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use crate::partition::retention::Retention;
 
@@ -138,14 +142,16 @@ fn copy_of_another_epoch_or_with_a_wrong_checksum_is_not_installed() {
         (sound, (0, 1)),
     ];
     for (batch, counts) in copies {
-        let answer = Answer::Matches { high_watermark: from, start: from };
-        let fetched = Fetched { fetch: request(NodeEpoch::new(1), from..from.next()), answer };
-        let message =
-            Message::Records(Records::Fetched(vec![Delivery { partition, fetched, records: vec![batch] }]));
+        let request = RepairRequest { session: NodeEpoch::new(1), partition, offsets: from..from.next() };
+        let message = encoded(RepairMessage::Answer(request, vec![batch]));
         world.cluster.input(1, Input::Message { from: id(2), message });
         world.pass(1);
         assert_eq!(world.counts(), [counts]);
     }
+}
+
+fn encoded(message: RepairMessage) -> Message {
+    compat::message::encode(PeerMessage::Repair(message), id(2), BootId::new(1))
 }
 
 /// Earlier versions pass the request to their replicas.
@@ -155,12 +161,19 @@ fn replicas_refuse_a_request_for_a_repair_as_a_fetch() {
     for node in [1, 2] {
         let mut replicas = world.cluster.nodes[&node].replicas().unwrap().clone();
         let before = replicas.replica(world.partition).unwrap().followers();
-        let fetch = request(NodeEpoch::new(u64::MAX), Offset::new(2)..Offset::new(3));
-        replicas.handle_message(Instant::ORIGIN, id(3), Records::Fetch(vec![(world.partition, fetch)]));
+        let offsets = Offset::new(2)..Offset::new(3);
+        let request =
+            RepairRequest { session: NodeEpoch::new(u64::MAX), partition: world.partition, offsets };
+        let Message::Records(fetch) = encoded(RepairMessage::Request(request.clone())) else { panic!() };
+        replicas.handle_message(Instant::ORIGIN, id(3), fetch);
         let Some(crate::partition::replicas::io::Output::Send { message, .. }) = replicas.poll() else {
             panic!()
         };
-        assert!(is_repair(&message), "the asker turns to the next replica at once");
+        assert_eq!(
+            compat::message::decode(id(node), Message::Records(message.clone())),
+            PeerMessage::Repair(RepairMessage::Answer(request, Vec::new())),
+            "the asker turns to the next replica at once"
+        );
         assert!(
             matches!(message, Records::Fetched(all) if matches!(all[0].fetched.answer, Answer::Refused(_)))
         );

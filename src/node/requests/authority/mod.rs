@@ -6,11 +6,14 @@ use crate::application::access::{Denial, Sender};
 use crate::base::id::NodeId;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::cluster_state::session::{LEASES, Proposal};
-use crate::node::compat::{NodeRequest, StateMessage};
 use crate::node::context::Context;
-use crate::node::{Caller, Message, Rejection, Request, SnapshotMessage};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::{RepairMessage, StateMessage};
+use crate::node::protocol::request::{NodeRequest, RemoteRequest};
+use crate::node::{Caller, Rejection, SnapshotMessage};
 use crate::partition::metadata::{Command, FenceReason};
-use crate::partition::replicas;
+use crate::partition::replicas::io;
+use crate::partition::replicas::traffic::Traffic;
 
 /// How far a caller is trusted. Each rank may do all that a lower one may.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -45,30 +48,33 @@ impl Rank {
     }
 
     /// Returns the rank that a request needs.
-    pub(crate) fn needed_for(request: &Request) -> Rank {
+    pub(in crate::node) fn needed_for(request: &RemoteRequest) -> Rank {
         match request {
             // A node that has removed itself learns the outcome in this way.
-            Request::Members => Rank::Removed,
-            Request::Propose(proposal) => Rank::to_propose(proposal),
-            Request::QueryStale { .. } if request.is_of_records() => Rank::Client,
-            Request::QueryStale { .. } => {
-                NodeRequest::of(request).flatten().map_or(Rank::Client, Rank::to_ask)
-            }
-            Request::Query { .. }
-            | Request::Status
-            | Request::Metadata
-            | Request::FollowMetadata { .. }
-            | Request::Ask { .. }
-            | Request::Explain { .. } => Rank::Client,
+            RemoteRequest::Members => Rank::Removed,
+            RemoteRequest::Propose(proposal) => Rank::to_propose(proposal),
+            RemoteRequest::Node(request) => Rank::to_ask(request),
+            RemoteRequest::Query(_)
+            | RemoteRequest::QueryStale(_)
+            | RemoteRequest::Status
+            | RemoteRequest::Metadata
+            | RemoteRequest::FollowMetadata { .. }
+            | RemoteRequest::Partition { .. }
+            | RemoteRequest::Exchange(..)
+            | RemoteRequest::Explain { .. }
+            | RemoteRequest::Unknown => Rank::Client,
             // A member may change the members only to remove itself.
-            Request::Entries { .. } | Request::Record | Request::ChangeMembers(_) => Rank::Member,
-            Request::AddMember { .. } | Request::HandOver { .. } => Rank::Operator,
+            RemoteRequest::Entries { .. } | RemoteRequest::WriteFlight | RemoteRequest::ChangeMembers(_) => {
+                Rank::Member
+            }
+            RemoteRequest::AddMember { .. } | RemoteRequest::HandOver { .. } => Rank::Operator,
+            RemoteRequest::Illegal => Rank::Internal,
         }
     }
 
-    fn to_ask(request: NodeRequest) -> Rank {
+    fn to_ask(request: &NodeRequest) -> Rank {
         match request {
-            NodeRequest::Machine | NodeRequest::Applied(_) => Rank::Client,
+            NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) => Rank::Member,
             NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
             NodeRequest::Enroll(order) => match order {
@@ -83,17 +89,6 @@ impl Rank {
                     Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..),
                 ) => Rank::Internal,
             },
-            NodeRequest::RoomIsBack
-            | NodeRequest::Executed { .. }
-            | NodeRequest::Audited(_)
-            | NodeRequest::NotRun
-            | NodeRequest::Tended(_)
-            | NodeRequest::Served(_)
-            | NodeRequest::DatabaseFailed
-            | NodeRequest::Exported(..)
-            | NodeRequest::UpkeepDone(_)
-            | NodeRequest::Sender(_)
-            | NodeRequest::Again(..) => Rank::Internal,
         }
     }
 
@@ -135,29 +130,37 @@ impl Rank {
     ///
     /// A follower may be behind, and not know that its leader is a member. So only messages that make this node send
     /// data, or that the leader acts on, need a member.
-    pub(in crate::node) fn to_send(message: &Message) -> Rank {
+    pub(in crate::node) fn to_send(message: &PeerMessage) -> Rank {
         match message {
             // Each of these has its own check, and is answered with the notice of the removal or a redirect.
-            Message::Raft(_)
-            | Message::Formation(_)
-            | Message::Announce { .. }
-            | Message::Forward { .. }
-            | Message::Forwards { .. } => Rank::Removed,
-            Message::Transfer(message) => match (StateMessage::of(message), message) {
-                (Some(StateMessage::Request(..) | StateMessage::WantsSnapshot(_)), _)
-                | (None, SnapshotMessage::Received { .. }) => Rank::Member,
-                (Some(StateMessage::Piece(..)), _) | (None, SnapshotMessage::Part { .. }) => Rank::Client,
-            },
-            Message::Notice { .. }
-            | Message::Dismissed { .. }
-            | Message::Meet { .. }
-            | Message::Forwarded { .. }
-            | Message::ReadIndexAt { .. }
-            | Message::Records(replicas::io::Message::Fetched(_)) => Rank::Client,
-            Message::ReadIndex(_)
-            | Message::Beat(_)
-            | Message::Alterations(_)
-            | Message::Records(replicas::io::Message::Fetch(_)) => Rank::Member,
+            PeerMessage::Raft(_)
+            | PeerMessage::Formation(_)
+            | PeerMessage::Announce { .. }
+            | PeerMessage::Forward { .. }
+            | PeerMessage::Forwards { .. } => Rank::Removed,
+            PeerMessage::Notice { .. }
+            | PeerMessage::Dismissed { .. }
+            | PeerMessage::Meet { .. }
+            | PeerMessage::Forwarded { .. }
+            | PeerMessage::ReadIndexAt { .. }
+            | PeerMessage::ProbeAnswer { .. }
+            | PeerMessage::Snapshot(SnapshotMessage::Part { .. })
+            | PeerMessage::StateTransfer(StateMessage::Piece(..))
+            | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(_)) | Traffic::Echo(_))
+            | PeerMessage::Repair(RepairMessage::Answer(..))
+            | PeerMessage::Introduction(_)
+            | PeerMessage::Behind
+            | PeerMessage::OlderCluster { .. }
+            | PeerMessage::ClusterAge { .. }
+            | PeerMessage::Unknown => Rank::Client,
+            PeerMessage::ReadIndex(_)
+            | PeerMessage::Probe(_)
+            | PeerMessage::Beat(_)
+            | PeerMessage::Alterations(_)
+            | PeerMessage::Snapshot(SnapshotMessage::Received { .. })
+            | PeerMessage::StateTransfer(StateMessage::Request(..) | StateMessage::WantsSnapshot(_))
+            | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_)) | Traffic::Probe(_))
+            | PeerMessage::Repair(RepairMessage::Request(_)) => Rank::Member,
         }
     }
 }

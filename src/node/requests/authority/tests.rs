@@ -9,14 +9,19 @@ use self::Verdict::{Denied as D, Forbidden as F, Served as S};
 use super::*;
 use crate::application::access::{self, Access, CertificateId, Grant, Principal, Revocation};
 use crate::application::kv::{self, KeyValue};
+use crate::application::state_machine::StateMachine as _;
 use crate::base::id::{
     BootId, LogIndex, NodeEpoch, Offset, PartitionEpoch, PartitionId, Term, Token, TopicId,
 };
 use crate::cluster_state::enrollment::JoiningNode;
 use crate::cluster_state::session::Ticket;
-use crate::node::backup::data::{ExportRequest, ExportResult};
+use crate::node::backup::data::ExportRequest;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::{Introduction, Probe, RepairRequest};
+use crate::node::protocol::request::Submitted;
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{CallId, Config, Event, Input, Life, Limits, Notice, Partitioning, Reply, SnapshotMeta};
+use crate::node::{Message, Request, compat};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Election, PlanPart, Recovery, TopicSpec};
@@ -24,6 +29,7 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
+use crate::partition::replicas::traffic::WindowProbe;
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{self, Step};
 
@@ -185,7 +191,7 @@ fn requests(&Fixture { partition, session, .. }: &Fixture) -> Rows {
 fn questions(fixture: &Fixture) -> Rows {
     let (partition, offset) = (fixture.partition, Offset::new(0));
     let epoch = fixture.cluster.nodes[&LEADER].metadata().partition(partition).unwrap().leader_epoch;
-    let exchange = |question| Request::exchange_of(7, (partition, epoch), question);
+    let exchange = |question| Request::exchange_of(7, partition, epoch, question);
     kinds! { Question, exchange;
         Question::Plain(_) => Question::Plain(PartitionRequest::Produce(produce())), WITH_GRANT;
         Question::After(..) => Question::After(Stamp { producer: Default::default(), sequence: 0 }, produce()), WITH_GRANT;
@@ -197,29 +203,18 @@ fn questions(fixture: &Fixture) -> Rows {
 
 #[rustfmt::skip]
 fn extensions() -> Rows {
-    let (index, node, sender) = (LogIndex::default(), id(STRANGER), callers()[6]);
+    let (index, node) = (LogIndex::default(), id(STRANGER));
     let newcomer = || JoiningNode { token: [1; 32], key: [2; 32], address: name(STRANGER), replaces: None };
     let unrestrict = access::Change::Unrestrict("other.client".parse().unwrap());
     let requests = kinds! { NodeRequest, Request::from;
-        NodeRequest::Machine => NodeRequest::Machine, CLIENTS;
-        NodeRequest::Applied(_) => NodeRequest::Applied(index), CLIENTS;
+        NodeRequest::Health => NodeRequest::Health, CLIENTS;
+        NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
         NodeRequest::Enroll(_) => NodeRequest::Enroll(EnrollmentRequest::Tokens), OPERATORS;
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
         NodeRequest::ChangePolicy(_) => NodeRequest::ChangePolicy(unrestrict), OPERATORS;
-        NodeRequest::RoomIsBack => NodeRequest::RoomIsBack, INTERNAL;
-        NodeRequest::Executed { .. } => NodeRequest::Executed { count: 1 }, INTERNAL;
-        NodeRequest::Audited(_) => NodeRequest::Audited(None), INTERNAL;
-        NodeRequest::NotRun => NodeRequest::NotRun, INTERNAL;
-        NodeRequest::Tended(_) => NodeRequest::Tended(None), INTERNAL;
-        NodeRequest::Served(_) => NodeRequest::Served(node), INTERNAL;
-        NodeRequest::DatabaseFailed => NodeRequest::DatabaseFailed, INTERNAL;
-        NodeRequest::Exported(..) => NodeRequest::Exported(1, ExportResult::Opened), INTERNAL;
-        NodeRequest::UpkeepDone(_) => NodeRequest::UpkeepDone(UpkeepResult::Declined), INTERNAL;
-        NodeRequest::Sender(_) => NodeRequest::Sender(sender), INTERNAL;
-        NodeRequest::Again(..) => NodeRequest::Again(index, sender), INTERNAL;
     };
     let orders = kinds! { EnrollmentRequest, |order| Request::from(NodeRequest::Enroll(order));
         EnrollmentRequest::Admit(_) => EnrollmentRequest::Admit(newcomer()), MEMBERS;
@@ -235,7 +230,11 @@ fn extensions() -> Rows {
         EnrollmentRequest::Change(Change::Close(_)) => EnrollmentRequest::Change(Change::Close(node)), INTERNAL;
         EnrollmentRequest::Change(Change::Tick) => EnrollmentRequest::Change(Change::Tick), INTERNAL;
     };
-    [requests, orders].concat()
+    let of_driver = [Input::sender(callers()[6]), Input::upkeep_done(node, UpkeepResult::Declined)].map(|input| {
+        let Input::Request { request, .. } = input else { panic!("{input:?}") };
+        ("an input of the driver", request, INTERNAL)
+    });
+    [requests, orders, of_driver.to_vec()].concat()
 }
 
 /// The topic is deleted last, and the other commands name nothing that exists.
@@ -308,7 +307,7 @@ fn every_message_against_every_node() {
     const UNLESS_REVOKED: [bool; 4] = [true, true, true, false];
     const UNLESS_REMOVED: [bool; 4] = [true, true, false, false];
     const OF_MEMBERS: [bool; 4] = [false, true, false, false];
-    let Fixture { mut cluster, .. } = Fixture::new();
+    let Fixture { mut cluster, partition, .. } = Fixture::new();
     let revoked: Principal = Caller::Node(id(STRANGER + 1)).into();
     cluster.ask(LEADER, Caller::Operator, NodeRequest::ChangePolicy(access::Change::Revoke(Revocation::Name(revoked))).into());
     let (term, other, at) = (Term::new(1), id(77), raft::Position::default());
@@ -318,34 +317,47 @@ fn every_message_against_every_node() {
     let greeting = crate::formation::Message::Greeting { names: None, address: name(77), standing: Default::default() };
     let parcel = SnapshotMeta { term, at: raft::BIRTH, membership: Default::default(), length: 9, checksum: 0 };
     let beat = Heartbeat { registration: registration(), applied: LogIndex::default(), is_leaving: false };
-    let messages = kinds! { Message, core::convert::identity;
-        Message::Formation(_) => Message::Formation(greeting), ALWAYS;
-        Message::Raft(_) => Message::Raft(vote), UNLESS_REVOKED;
-        Message::Announce { .. } => Message::Announce { listing, life: Life::Member, proves: None }, UNLESS_REVOKED;
-        Message::Forward { .. } => Message::Forward { call, term: Term::default(), proposal: Proposal::Open { lifetime: SECOND } }, ALWAYS;
-        Message::Forwards { .. } => Message::Forwards { term, wanted: Vec::new() }, ALWAYS;
-        Message::Forwarded { .. } => Message::Forwarded { call, reply: Box::new(Reply::Unknown) }, UNLESS_REMOVED;
-        Message::Notice { .. } => Message::Notice { to: other, token: Token::new(1), notice: Notice::Noted { begins: None } }, UNLESS_REMOVED;
-        Message::Dismissed { .. } => Message::Dismissed { node: other }, UNLESS_REMOVED;
-        Message::Meet { .. } => Message::Meet { address: ([10, 0, 0, 1], 1).into() }, UNLESS_REMOVED;
-        Message::ReadIndexAt { .. } => Message::ReadIndexAt { call, index: None }, UNLESS_REMOVED;
-        Message::Transfer(SnapshotMessage::Part { .. }) => Message::Transfer(SnapshotMessage::Part { parcel, offset: 5, bytes: "".into() }), UNLESS_REMOVED;
-        Message::Records(replicas::io::Message::Fetched(_)) => Message::Records(replicas::io::Message::Fetched(Vec::new())), UNLESS_REMOVED;
-        Message::Transfer(SnapshotMessage::Received { .. }) => Message::Transfer(SnapshotMessage::Received { term, at, until: 0, is_done: false }), OF_MEMBERS;
-        Message::Records(replicas::io::Message::Fetch(_)) => Message::Records(replicas::io::Message::Fetch(Vec::new())), OF_MEMBERS;
-        Message::ReadIndex(_) => Message::ReadIndex(call), OF_MEMBERS;
-        Message::Beat(_) => Message::Beat(Box::new(beat)), OF_MEMBERS;
-        Message::Alterations(_) => Message::Alterations(Vec::new()), OF_MEMBERS;
+    let probe = Probe { node: other, boot: call.boot, sent_micros: 1 };
+    let window_probe = WindowProbe { session: NodeEpoch::default(), number: 1 };
+    let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
+    let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
+    let messages = kinds! { PeerMessage, core::convert::identity;
+        PeerMessage::Formation(_) => PeerMessage::Formation(greeting), ALWAYS;
+        PeerMessage::Raft(_) => PeerMessage::Raft(vote), UNLESS_REVOKED;
+        PeerMessage::Announce { .. } => PeerMessage::Announce { listing: listing.clone(), life: Life::Member, proves: None }, UNLESS_REVOKED;
+        PeerMessage::Forward { .. } => PeerMessage::Forward { call, term: Term::default(), proposal: Proposal::Open { lifetime: SECOND } }, ALWAYS;
+        PeerMessage::Forwards { .. } => PeerMessage::Forwards { term, proposals: Vec::new() }, ALWAYS;
+        PeerMessage::Forwarded { .. } => PeerMessage::Forwarded { call, reply: Box::new(Reply::Unknown) }, UNLESS_REMOVED;
+        PeerMessage::Notice { .. } => PeerMessage::Notice { to: other, token: Some(Token::new(1)), notice: Notice::Noted { begins: None } }, UNLESS_REMOVED;
+        PeerMessage::Dismissed { .. } => PeerMessage::Dismissed { node: other }, UNLESS_REMOVED;
+        PeerMessage::Meet { .. } => PeerMessage::Meet { address: ([10, 0, 0, 1], 1).into() }, UNLESS_REMOVED;
+        PeerMessage::ReadIndexAt { .. } => PeerMessage::ReadIndexAt { call, index: None }, UNLESS_REMOVED;
+        PeerMessage::Snapshot(SnapshotMessage::Part { .. }) => PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset: 5, bytes: "".into() }), UNLESS_REMOVED;
+        PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(Vec::new()))), UNLESS_REMOVED;
+        PeerMessage::Snapshot(SnapshotMessage::Received { .. }) => PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until: 0, is_done: false }), OF_MEMBERS;
+        PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(Vec::new()))), OF_MEMBERS;
+        PeerMessage::ReadIndex(_) => PeerMessage::ReadIndex(call), OF_MEMBERS;
+        PeerMessage::Beat(_) => PeerMessage::Beat(Box::new(beat)), OF_MEMBERS;
+        PeerMessage::Alterations(_) => PeerMessage::Alterations(Vec::new()), OF_MEMBERS;
+        PeerMessage::StateTransfer(StateMessage::Piece(..)) => PeerMessage::StateTransfer(StateMessage::Piece(1, "".into())), UNLESS_REMOVED;
+        PeerMessage::StateTransfer(StateMessage::Request(..)) => PeerMessage::StateTransfer(StateMessage::Request(1, "".into())), OF_MEMBERS;
+        PeerMessage::StateTransfer(StateMessage::WantsSnapshot(_)) => PeerMessage::StateTransfer(StateMessage::WantsSnapshot(at.index)), OF_MEMBERS;
+        PeerMessage::Probe(_) => PeerMessage::Probe(probe), OF_MEMBERS;
+        PeerMessage::ProbeAnswer { .. } => PeerMessage::ProbeAnswer { probe, commit: None }, UNLESS_REMOVED;
+        PeerMessage::Replicas(Traffic::Probe(_)) => PeerMessage::Replicas(Traffic::Probe(window_probe)), OF_MEMBERS;
+        PeerMessage::Replicas(Traffic::Echo(_)) => PeerMessage::Replicas(Traffic::Echo(window_probe)), UNLESS_REMOVED;
+        PeerMessage::Repair(RepairMessage::Request(_)) => PeerMessage::Repair(RepairMessage::Request(repair.clone())), OF_MEMBERS;
+        PeerMessage::Repair(RepairMessage::Answer(..)) => PeerMessage::Repair(RepairMessage::Answer(repair, Vec::new())), UNLESS_REMOVED;
+        PeerMessage::Introduction(_) => PeerMessage::Introduction(introduction), UNLESS_REMOVED;
+        PeerMessage::Behind => PeerMessage::Behind, UNLESS_REMOVED;
+        PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
+        PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
+        PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;
     };
-    let of_databases = kinds! { StateMessage, Message::from;
-        StateMessage::Piece(..) => StateMessage::Piece(1, "".into()), UNLESS_REMOVED;
-        StateMessage::Request(..) => StateMessage::Request(1, "".into()), OF_MEMBERS;
-        StateMessage::WantsSnapshot(_) => StateMessage::WantsSnapshot(LogIndex::default()), OF_MEMBERS;
-    };
-    for (kind, message, expected) in [messages, of_databases].concat() {
+    for (kind, message, expected) in messages {
         let is_taken = [STRANGER, MEMBER, REMOVED, STRANGER + 1].map(|from| {
             cluster.events.clear();
-            cluster.input(if from == MEMBER { LEADER } else { MEMBER }, Input::Message { from: id(from), message: message.clone() });
+            cluster.input(if from == MEMBER { LEADER } else { MEMBER }, Input::Message { from: id(from), message: compat::message::encode(message.clone(), id(from), call.boot) });
             !cluster.events.iter().any(|(_, event)| *event == Event::MessageDenied { from: id(from) })
         });
         assert_eq!(is_taken, expected, "{kind}");
@@ -358,12 +370,11 @@ fn only_a_member_forwards_proposals_and_only_with_their_sender() {
     let term = cluster.nodes[&LEADER].standing().unwrap().term;
     let mut reply_to = |from: u64, number: u64, sender: Option<Sender>| {
         let call = |number| CallId { node: id(from), boot: BootId::new(1 << 40), number };
-        let named =
-            sender.map(|sender| Proposal::Command(crate::node::compat::encode(&NodeRequest::Sender(sender))));
         let proposal = Proposal::Metadata(Box::new(Command::CancelPlan { plan: LogIndex::new(1) }));
-        let wanted =
-            named.map(|named| (call(0), named)).into_iter().chain([(call(number), proposal)]).collect();
-        cluster.input(LEADER, Input::Message { from: id(from), message: Message::Forwards { term, wanted } });
+        let proposals = vec![(call(number), Submitted { sender: sender.map(Into::into), proposal })];
+        let message =
+            compat::message::encode(PeerMessage::Forwards { term, proposals }, id(from), call(0).boot);
+        cluster.input(LEADER, Input::Message { from: id(from), message });
         let answers = cluster.wire.drain(..).filter_map(|(.., message)| match message {
             Message::Forwarded { call: answered, reply } if answered == call(number) => Some(*reply),
             _ => None,

@@ -13,7 +13,7 @@ use crate::application::kv::{Command, KeyValue};
 use crate::application::state_machine::{Context, QueryContext, RestoreError, StateMachine};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::{Proposal, Ticket};
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Input, Limits, Message, Rejection, Reply, Request};
 
@@ -35,8 +35,8 @@ fn ask<S: StateMachine>(
 
 fn change<S: StateMachine>(cluster: &mut Cluster<S>, by: &str, change: Change) -> Result<(), PolicyError> {
     let reply = ask(cluster, cluster.leader(), by, NodeRequest::ChangePolicy(change));
-    if let Reply::Answer { answer, .. } = reply {
-        return Err(compat::decode(&answer).unwrap());
+    if let Some(error) = reply.node_answer() {
+        return Err(error);
     }
     assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
     Ok(())
@@ -89,12 +89,11 @@ fn a_command_behind_a_change_that_is_not_applied_follows_it() {
 fn a_request_cannot_pass_for_an_exchange_of_records() {
     let mut cluster = three();
     change(&mut cluster, "operator", restrict("shop.client", "shop/")).unwrap();
-    let mark = compat::encode(&());
-    let request =
-        compat::encode(&NodeRequest::ChangePolicy(Change::Unrestrict(sender("shop.client").principal)));
+    let request = NodeRequest::ChangePolicy(Change::Unrestrict(sender("shop.client").principal)).encode();
+    let mark = &request[..16];
     let (variant, rest) = request[mark.len()..].split_first().unwrap();
     for long in [&[251, *variant, 0][..], &[252, *variant, 0, 0, 0], &[253, *variant, 0, 0, 0, 0, 0, 0, 0]] {
-        let (leader, query) = (cluster.leader(), [&mark, long, rest].concat().into());
+        let (leader, query) = (cluster.leader(), [mark, long, rest].concat().into());
         ask(&mut cluster, leader, "shop.client", Request::QueryStale { query });
         assert!(is_denied(&ask(&mut cluster, leader, "shop.client", put("secret"))), "{long:?}");
     }

@@ -25,7 +25,8 @@ use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{CallId, Message, Rejection};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{CallId, Rejection};
 use crate::raft::{self, Role};
 
 /// Factor of the longest election timeout for which a confirmed read waits until its index is applied.
@@ -134,7 +135,7 @@ impl Reads {
         self.refuse_reads(cx, others);
         if let Some(leader) = leader.filter(|_| !own.is_empty()) {
             let number = self.open_round(cx, own, None);
-            cx.send_to(leader, Message::ReadIndex(cx.call_id(number)));
+            cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(number)));
         }
         None
     }
@@ -186,7 +187,7 @@ impl Reads {
                 Reader::Caller(id, query) => reads.push((id, query)),
                 Reader::Node(node, call) => {
                     cx.raft.iter_mut().for_each(raft::Raft::hasten_announcement);
-                    cx.send_to(node, Message::ReadIndexAt { call, index: Some(index) });
+                    cx.send_to(node, PeerMessage::ReadIndexAt { call, index: Some(index) });
                 }
             }
         }
@@ -219,7 +220,7 @@ impl Reads {
                     self.release_quota(&query);
                     cx.refuse_request(id, Rejection::Unconfirmed);
                 }
-                Reader::Node(node, call) => cx.send_to(node, Message::ReadIndexAt { call, index: None }),
+                Reader::Node(node, call) => cx.send_to(node, PeerMessage::ReadIndexAt { call, index: None }),
             }
         }
     }

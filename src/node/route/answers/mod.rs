@@ -6,17 +6,16 @@ use crate::application::access::Permissions;
 use crate::application::state_machine::{Frozen, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
-use crate::cluster_state::session::Proposal;
-use crate::node::api::job::Work;
-use crate::node::compat::{self, NodeRequest};
+use crate::node::context::work::Work;
 use crate::node::executor::ReadOnlyCall;
 use crate::node::executor::calls::QueryOutcome;
 use crate::node::executor::host::ClientPayload;
 use crate::node::parts::state::State;
-use crate::node::requests::origin::Origin;
+use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
+use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::ReadRequest;
-use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
+use crate::node::{Event, Node, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
 const ANSWERS_AT_ONCE: usize = 64;
@@ -90,10 +89,7 @@ impl<S: StateMachine> Node<S> {
                 self.inquire(id, ReadOnlyCall::Query(query));
                 return true;
             }
-            ReadRequest::Policy => Reply::Answer {
-                applied: self.cx.applied,
-                answer: compat::encode(self.cx.cluster_state.policy()),
-            },
+            ReadRequest::Policy => self.cx.node_reply(&NodeReply::Policy(self.cx.cluster_state.policy())),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
@@ -154,31 +150,33 @@ impl<S: StateMachine> Node<S> {
         self.cx.reject(Rejection::QueryPanicked(reason))
     }
 
-    /// Hands a query on a frozen copy to the driver. The answer returns as a query, and a panic as a command, because a
-    /// flight recording hides the payloads of these.
+    /// Hands a query on a frozen copy to the driver.
     fn begin_frozen_query(&mut self, id: RequestId, frozen: Frozen) {
-        let Some(number) = self.state.executor.begin_frozen(id, self.cx.applied) else {
+        let Some(job) = self.state.executor.begin_frozen(id, self.cx.applied) else {
             return self.cx.refuse_request(id, Rejection::Busy);
         };
-        let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.try_write()) {
-            Ok(Ok(answer)) => Request::Query { query: answer },
-            Ok(Err(error)) => compat::with_data(&NodeRequest::NotRun, error.as_bytes()),
-            Err(message) => Request::Propose(Proposal::Command(message.into())),
-        });
-        self.cx.jobs.background.push_back(BackgroundJob::new(
-            Origin::Job.id(number),
-            self.cx.config.id,
-            work,
-        ));
+        let not_run = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
+        self.cx.jobs.background.push_back(Work::on_copy(not_run, move || {
+            let outcome = match catch_panic(|| frozen.try_write()) {
+                Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
+                Ok(Err(error)) => FrozenOutcome::Failed(error),
+                Err(message) => FrozenOutcome::Panicked(message),
+            };
+            JobResult::FrozenQuery { job, outcome }
+        }));
     }
 
-    /// Replies to a query on a frozen copy. There is no result if its job could not run.
-    pub(super) fn end_frozen_query(&mut self, job: RequestId, result: Option<Result<Bytes, Bytes>>) {
-        let Some((id, applied)) = self.state.executor.end_frozen(Origin::number(job)) else { return };
-        let reply = match result {
-            Some(Ok(answer)) => Reply::Answer { applied, answer },
-            Some(Err(message)) => self.reject_panicked(String::from_utf8_lossy(&message).into_owned()),
-            None => self.cx.reject(Rejection::Busy),
+    /// Replies to a query on a frozen copy.
+    pub(super) fn end_frozen_query(&mut self, job: JobId, outcome: FrozenOutcome) {
+        let Some((id, applied)) = self.state.executor.end_frozen(job) else { return };
+        let reply = match outcome {
+            FrozenOutcome::Answer(answer) => Reply::Answer { applied, answer },
+            FrozenOutcome::Panicked(message) => self.reject_panicked(message),
+            FrozenOutcome::Failed(reason) => {
+                self.cx.event(Event::QueryFailed { reason });
+                self.cx.reject(Rejection::Busy)
+            }
+            FrozenOutcome::NotRun => self.cx.reject(Rejection::Busy),
         };
         self.send_answer(id, reply);
     }

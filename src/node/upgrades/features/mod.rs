@@ -44,7 +44,8 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::{Ordered, Proposal};
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::{Message, Outdated, Rejection};
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{Outdated, Rejection};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, NodeState};
@@ -241,7 +242,7 @@ fn report_features(cx: &mut Context) {
     let Some(leader) = leader.filter(|leader| *leader != cx.config.id) else { return };
     if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
         let beat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
-        cx.send_to(leader, Message::Beat(Box::new(beat)));
+        cx.send_to(leader, PeerMessage::Beat(Box::new(beat)));
     }
 }
 

@@ -15,7 +15,7 @@
 //! A new cluster goes through all versions that its founders support before it accepts a command. Founders also tell each
 //! other the hashes of their initial states, and ignore a founder with another one.
 //!
-//! An introduction is an [`extension`], which earlier releases drop.
+//! Releases before 0.1.2 drop an introduction.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -35,8 +35,10 @@ use crate::node::context::Context;
 use crate::node::executor::calls;
 use crate::node::membership::other_cluster::is_between_members;
 use crate::node::parts::Part;
+use crate::node::protocol::message::Introduction;
+use crate::node::protocol::message::PeerMessage;
 use crate::node::snapshots::read_back;
-use crate::node::{CallId, Event, Message, StartError, compat};
+use crate::node::{Event, StartError};
 use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 
 /// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
@@ -150,19 +152,14 @@ impl BinaryVersions {
     }
 
     fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
-        let note = ControlEntry::Introduction { rules: self.own.clone(), asks };
-        let notes = [note].into_iter().chain(self.initial(cx).map(ControlEntry::InitialState));
-        cx.send_to(to, compat::message(cx.call_id(0), notes));
+        let introduction =
+            Introduction { boot: cx.boot, rules: self.own.clone(), initial_state: self.initial(cx), asks };
+        cx.send_to(to, PeerMessage::Introduction(introduction));
     }
 
     /// Handles the introduction of another node.
-    pub(in crate::node) fn meet(
-        &mut self,
-        cx: &mut Context,
-        CallId { node: from, boot, .. }: CallId,
-        (rules, initial): (Rules, Option<u64>),
-        asks: bool,
-    ) {
+    pub(in crate::node) fn meet(&mut self, cx: &mut Context, from: NodeId, introduction: Introduction) {
+        let Introduction { boot, rules, initial_state: initial, asks } = introduction;
         if asks {
             self.send_introduction(cx, from, false);
         }
@@ -195,19 +192,20 @@ impl BinaryVersions {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        message: &Message,
+        message: &PeerMessage,
     ) -> bool {
-        let is_founder = matches!(message, Message::Formation(message) if message.standing().is_founding());
+        let is_founder =
+            matches!(message, PeerMessage::Formation(message) if message.standing().is_founding());
         let Some(program) = self.known.get(&from) else {
             return is_founder && self.awaits_introduction(cx, from);
         };
-        let is_member = is_between_members(message) || matches!(message, Message::Formation(_));
+        let is_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
         let differs =
             !program.rules.is_same_machine(&self.own) || (is_founder && self.begins_otherwise(cx, program));
         if !is_member || !differs {
             return false;
         }
-        if let Message::Formation(formation::Message::Greeting { address, .. }) = message {
+        if let PeerMessage::Formation(formation::Message::Greeting { address, .. }) = message {
             // The other node is to learn why it gets no answer.
             cx.add_temporary_peer(from, address);
         }

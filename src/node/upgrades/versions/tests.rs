@@ -6,6 +6,7 @@ use super::*;
 use crate::application::state_machine::{Context, RestoreError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::cluster_state::session::Proposal;
+use crate::node::Message;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Reply, Request, StartError};
 use crate::raft::Role;

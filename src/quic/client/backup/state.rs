@@ -11,7 +11,7 @@ use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
 use crate::driver::Owner;
 use crate::node::backup::data::{ExportRequest, ExportResult, Source, StatePart};
-use crate::node::compat::{self, NodeRequest};
+use crate::node::protocol::request::NodeRequest;
 use crate::node::{Health, Rejection, Reply, Request};
 use crate::quic::Client;
 use crate::raft::{HardState, Snapshot};
@@ -50,7 +50,7 @@ impl Export<'_> {
             let next = call.answered(client.now(), &address, outcome, &mut client.shared.nodes());
             match next {
                 Next::Done(Ok(reply)) => {
-                    let source = match result_in(&reply) {
+                    let source = match reply.exported() {
                         Some((ExportResult::Opened, data)) => {
                             codec::decode(&data).map_err(|error| error.to_string())
                         }
@@ -109,7 +109,7 @@ impl Export<'_> {
         loop {
             let reply = self.read_fragment(*number).await?;
             *number += 1;
-            match result_in(&reply) {
+            match reply.exported() {
                 Some((ExportResult::Fragment { ends_part }, data)) => {
                     part.extend_from_slice(&data);
                     if ends_part {
@@ -149,24 +149,14 @@ async fn ask_if_supported(
 ) -> Option<Result<Reply, Failure>> {
     let deadline = Instant::now() + ATTEMPT.min(client.patience());
     // A node that reports no health would pass an unknown request to its state machine.
-    match client.attempt(address, NodeRequest::Machine.into(), deadline).await {
+    match client.attempt(address, NodeRequest::Health.into(), deadline).await {
         Ok(reply @ Reply::Answer { .. }) => drop(Health::of_reply(&reply)?),
         failed => return Some(failed),
     }
     match client.attempt(address, request, deadline).await {
-        Ok(reply @ Reply::Answer { .. }) => result_in(&reply).map(|_| Ok(reply)),
+        Ok(reply @ Reply::Answer { .. }) => reply.exported().map(|_| Ok(reply)),
         failed => Some(failed),
     }
-}
-
-fn result_in(reply: &Reply) -> Option<(ExportResult, Bytes)> {
-    let Reply::Answer { answer, .. } = reply else { return None };
-    let (NodeRequest::Exported(_, result), data) =
-        compat::data_in(&Request::QueryStale { query: answer.clone() })?
-    else {
-        return None;
-    };
-    Some((result, data))
 }
 
 /// Describes an answer with which an export cannot continue.

@@ -20,7 +20,7 @@ use crate::base::flow::PIECES;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
 use crate::client::Unanswered;
-use crate::node::compat::exchange::Direction;
+use crate::node::protocol::request::Direction;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;

@@ -14,7 +14,7 @@ use crate::application::state_machine::catch_panic;
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
 use crate::client::{Consumed, Discontinuity, Reader, ReaderStep, RecordPosition, StartAt, Unanswered};
-use crate::node::compat::exchange::Direction;
+use crate::node::protocol::request::Direction;
 use crate::node::{Reply, Request};
 use crate::partition::records::{self, OpaqueBatch, RecordsError};
 use crate::partition::replica::io::Batch;

@@ -22,9 +22,10 @@ use crate::cluster_state::enrollment::{
 };
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
+use crate::node::protocol::request::NodeReply;
 use crate::node::requests::authority::is_revoked;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Rejection, Reply, compat};
+use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 
 /// Feature level from which all members understand the entries.
@@ -82,10 +83,7 @@ pub(in crate::node) fn answer_enrollment(
             admit_newcomer(cx, active, newcomer)
         }
     };
-    Reply::Answer {
-        applied: cx.applied,
-        answer: compat::encode(&answer.unwrap_or_else(EnrollmentResponse::Refused)),
-    }
+    cx.node_reply(&NodeReply::Enrollment(&answer.unwrap_or_else(EnrollmentResponse::Refused)))
 }
 
 /// Checks that a joining node may apply. Returns its ID if it has been admitted before.

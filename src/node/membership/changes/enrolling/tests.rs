@@ -7,7 +7,7 @@ use crate::application::kv::KeyValue;
 use crate::cluster_state::enrollment::token_id;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::Proposal;
-use crate::node::compat::NodeRequest;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::tests::start_with_replicas;
 use crate::node::{Caller, Lane, Limits, NotReady, Request};
@@ -31,10 +31,7 @@ fn token() -> [u8; 32] {
 fn order(cluster: &mut Cluster<KeyValue>, order: &EnrollmentRequest) -> EnrollmentResponse {
     loop {
         let request = NodeRequest::Enroll(order.clone()).into();
-        let Reply::Answer { answer, .. } = cluster.ask(cluster.leader(), Caller::Operator, request) else {
-            panic!("rejected")
-        };
-        match compat::decode(&answer).unwrap() {
+        match cluster.ask(cluster.leader(), Caller::Operator, request).node_answer().expect("an answer") {
             EnrollmentResponse::Pending => cluster.pass(SECOND / 100),
             answer @ (EnrollmentResponse::Done
             | EnrollmentResponse::Refused(_)

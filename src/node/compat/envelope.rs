@@ -1,0 +1,128 @@
+//! The envelope of requests, local inputs and replies: bytes that begin with a mark, in a stale query or in an answer.
+//!
+//! The byte after the mark says what follows:
+//!
+//! | Byte | Content |
+//! |---|---|
+//! | below 250 | a [`Tagged`] value in a request, and any value in a reply; neither contains user data |
+//! | 250 to 252 | an [exchange](super::exchange), or its reply |
+//! | 253 | the length of a [`Tagged`] value in one byte, that value, and user data |
+//! | 255 | bytes without user data |
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::application::access::{self, Sender};
+use crate::application::state_machine::stored::Report;
+use crate::base::codec;
+use crate::base::id::{LogIndex, NodeId};
+use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::node::backup::data::{ExportRequest, ExportResult};
+use crate::node::protocol::job::StateDigest;
+use crate::partition::upkeep::UpkeepResult;
+
+pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+
+pub(super) const EXCHANGED: u8 = 250;
+pub(super) const READ_EXCHANGE: u8 = 251;
+pub(super) const WRITE_EXCHANGE: u8 = 252;
+const WITH_DATA: u8 = 253;
+const VERBATIM: u8 = 255;
+
+/// Everything that travels as a request. The position of a variant is its number on the wire.
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Tagged {
+    Health,
+    Snapshot,
+    Enroll(EnrollmentRequest),
+    RoomIsBack,
+    Executed {
+        count: usize,
+    },
+    Audited(Option<StateDigest>),
+    /// A query on a frozen copy has no answer. With data, that is the error of a database.
+    NoAnswer,
+    AwaitApplied(LogIndex),
+    /// The data is the next request of a state transfer.
+    DatabaseChecked(Option<Report>),
+    /// The data is the piece.
+    PieceRead(NodeId),
+    /// The data is the error.
+    DatabaseFailed,
+    Export(u64, ExportRequest),
+    /// It is also the reply to the client.
+    Exported(u64, ExportResult),
+    Upkeep(UpkeepResult),
+    ScrubRate(u64),
+    Policy,
+    ChangePolicy(access::Change),
+    /// It is also an item of forwarded proposals.
+    Sender(Sender),
+    /// With this, the driver of 0.1.3 repeated a query that had waited.
+    Again(LogIndex, Sender),
+}
+
+impl Tagged {
+    /// Returns the value in an envelope without data, unless it is of a later release.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
+        // The higher bytes also begin the long encodings of a variant's number. No bytes may be both, or the server could
+        // count a request as one kind and the node serve it as another.
+        if kind(bytes)? >= EXCHANGED {
+            return None;
+        }
+        codec::decode_borrowed(&bytes[MARK.len()..]).ok()
+    }
+
+    pub(super) fn encode_with_data(&self, data: &[u8]) -> Bytes {
+        let value = codec::encode(self);
+        let length = u8::try_from(value.len()).expect("a value with data has only a few numbers and a name");
+        [&MARK[..], &[WITH_DATA, length], &value, data].concat().into()
+    }
+
+    pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
+        let (head, data) = split(bytes);
+        let [WITH_DATA, _, value @ ..] = head.strip_prefix(MARK)? else { return None };
+        Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
+    }
+}
+
+pub(super) fn is_envelope(bytes: &[u8]) -> bool {
+    bytes.starts_with(MARK)
+}
+
+/// Returns the byte after the mark.
+pub(super) fn kind(bytes: &[u8]) -> Option<u8> {
+    bytes.strip_prefix(MARK)?.first().copied()
+}
+
+/// Encodes a value. It must contain no user data, because flight recordings keep it unchanged.
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
+    let mut bytes = MARK.to_vec();
+    codec::encode_into(value, &mut bytes);
+    bytes.into()
+}
+
+/// Decodes the result of [`encode`], and ignores what a later release has appended.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::decode_prefix(bytes.strip_prefix(MARK)?).ok().map(|(value, _)| value)
+}
+
+/// Marks bytes without user data, so that flight recordings keep them unchanged.
+pub(super) fn encode_verbatim(bytes: &[u8]) -> Bytes {
+    [&MARK[..], &[VERBATIM], bytes].concat().into()
+}
+
+pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
+    (kind(bytes)? == VERBATIM).then(|| bytes.slice(MARK.len() + 1..))
+}
+
+/// Splits a query or an answer into the part that the node reads, and the user data after it.
+pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
+    bytes.split_at(match bytes.strip_prefix(MARK) {
+        None => 0,
+        Some([WITH_DATA, length, ..]) => (MARK.len() + 2 + usize::from(*length)).min(bytes.len()),
+        Some([EXCHANGED..=WRITE_EXCHANGE, ..]) => MARK.len() + 1,
+        Some(_) => bytes.len(),
+    })
+}

@@ -1,0 +1,110 @@
+//! The [`Health`] of a node travels as a list of fields, so that each release reads those that it knows.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::codec;
+use crate::node::{Health, Problem};
+#[cfg(any(test, feature = "quic-core"))]
+use crate::{
+    base::id::LogIndex,
+    node::{MachineStatus, NotReady, Rejection, Reply},
+};
+
+/// Fields that are encoded separately, so that a reader can skip those that it does not know.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Fields(Vec<Vec<u8>>);
+
+impl Fields {
+    fn with(mut self, value: &impl Serialize) -> Fields {
+        self.0.push(codec::encode(value));
+        self
+    }
+
+    /// Returns a field; `None` if the writer did not have it yet, or used a variant that this version lacks.
+    #[cfg(any(test, feature = "quic-core"))]
+    fn field<T: serde::de::DeserializeOwned>(&self, position: usize) -> Option<T> {
+        codec::decode(self.0.get(position)?).ok()
+    }
+}
+
+impl Health {
+    /// Decodes the reply to a request for the health; `None` if the node runs an earlier version, or has rejected the request
+    /// for a reason that says nothing about its health.
+    #[cfg(any(test, feature = "quic-core"))]
+    pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
+        // Earlier releases reject the request until they belong to a cluster.
+        if *reply == Reply::Rejected(Rejection::NotFormed) {
+            let ready = Err::<(), _>(NotReady::NoCluster);
+            return Health::from_fields(&Fields::default().with(&ready).with(&()).with(&None::<LogIndex>));
+        }
+        let (_, fields): (MachineStatus, Fields) = reply.node_answer()?;
+        Health::from_fields(&fields)
+    }
+
+    pub(super) fn to_fields(&self) -> Fields {
+        let as_text = self.ready.as_ref().map_err(ToString::to_string);
+        let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
+        let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
+        let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
+        let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
+        let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
+        fields.with(&problems).with(&self.write_time).with(&self.pending_joins).with(&self.integrity)
+    }
+
+    #[cfg(any(test, feature = "quic-core"))]
+    fn from_fields(fields: &Fields) -> Option<Health> {
+        let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
+        let problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
+        let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
+        Some(Health {
+            ready: fields.field(0).or_else(from_text)?,
+            unreadable_state: fields.field(2)?,
+            apply_lag: fields.field(3).unwrap_or_default(),
+            state_bytes: fields.field(4).unwrap_or_default(),
+            is_state_near_limit: fields.field(5).unwrap_or_default(),
+            state_bytes_fetched: fields.field(6).unwrap_or_default(),
+            state_bytes_sent: fields.field(7).unwrap_or_default(),
+            problems: problems.into_iter().filter_map(problem).collect(),
+            write_time: fields.field(9).unwrap_or_default(),
+            pending_joins: fields.field(10).unwrap_or_default(),
+            integrity: fields.field(11).unwrap_or_default(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use crate::node::Integrity;
+
+    #[test]
+    fn an_unknown_field_does_not_hide_the_others() {
+        let fields = Fields::default().with(&200_u32).with(&true);
+        let fields: Fields = codec::decode(&codec::encode(&fields)).unwrap();
+        assert_eq!(fields.field::<Problem>(0), None);
+        assert_eq!((fields.field(1), fields.field::<bool>(2)), (Some(true), None));
+    }
+
+    #[test]
+    fn unknown_not_ready_reason_is_decoded_as_text() {
+        let health = Health {
+            ready: Err(NotReady::Behind(3)),
+            unreadable_state: Some(LogIndex::new(7)),
+            apply_lag: Duration::from_secs(2),
+            state_bytes: 9,
+            is_state_near_limit: true,
+            state_bytes_fetched: Some(5),
+            state_bytes_sent: 6,
+            problems: vec![Problem::DiskSlow(Duration::from_secs(1))],
+            write_time: Duration::from_secs(1),
+            pending_joins: Vec::new(),
+            integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
+        };
+        assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
+        let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));
+        let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>);
+        assert_eq!(Health::from_fields(&later).unwrap().ready, Err(NotReady::Other("it is busy".into())));
+    }
+}

@@ -1,0 +1,43 @@
+//! IDs with a special meaning. Their highest bits tell who has assigned them.
+
+use crate::base::id::{ReadId, RequestId};
+use crate::node::protocol::Reader;
+use crate::node::protocol::job::JobId;
+
+/// Highest two bits of the ID of a job's result, and of a forwarded proposal. The IDs of drivers are below 2⁶³.
+const JOB: u64 = 0b10 << 62;
+const FORWARDED: u64 = 0b11 << 62;
+/// Bit in the ID of a read for a repair. The reads of the replicas never get that far.
+const REPAIR_READ: u64 = 1 << 63;
+
+/// Returns the ID under which a leader handles a proposal of another node.
+pub(in crate::node) fn forwarded(number: u64) -> RequestId {
+    RequestId::new(FORWARDED | number)
+}
+
+pub(super) fn of_job(job: JobId) -> RequestId {
+    RequestId::new(JOB | job.value())
+}
+
+pub(super) fn job_in(id: RequestId) -> Option<JobId> {
+    let job = JobId::new(id.value());
+    (of_job(job) == id).then_some(job)
+}
+
+impl From<ReadId> for Reader {
+    fn from(id: ReadId) -> Reader {
+        match id.value() & REPAIR_READ {
+            0 => Reader::Replicas(id),
+            _ => Reader::Repair(id.value() & !REPAIR_READ),
+        }
+    }
+}
+
+impl From<Reader> for ReadId {
+    fn from(reader: Reader) -> ReadId {
+        match reader {
+            Reader::Replicas(id) => id,
+            Reader::Repair(number) => ReadId::new(REPAIR_READ | number),
+        }
+    }
+}

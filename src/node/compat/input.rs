@@ -1,0 +1,134 @@
+//! Decodes an [`Input`], and encodes the inputs of a driver that it has no variant for.
+
+use super::envelope::{self, Tagged};
+use super::{ids, job, message};
+use crate::application::access::Sender;
+use crate::base::id::{NodeId, RequestId};
+use crate::base::time::Instant;
+use crate::node::protocol::job::{JobId, JobResult};
+use crate::node::protocol::{Inbound, LocalInput, Requester, StoreResult};
+use crate::node::{Caller, Input, Request};
+use crate::partition::upkeep::UpkeepResult;
+
+/// Numbers in the request IDs of two inputs.
+const UPKEEP: u64 = u64::MAX;
+const SENDER: u64 = u64::MAX - 1;
+
+/// Decodes an input of the node `own`.
+pub(in crate::node) fn decode(input: Input, own: NodeId) -> Inbound {
+    let store = |result| Inbound::Local(LocalInput::Store(result));
+    match input {
+        Input::Message { from, message } => {
+            Inbound::Message { from, message: message::decode(from, message) }
+        }
+        Input::Request { id, from, request } => {
+            if let Some(inbound) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
+                return inbound;
+            }
+            if from == Caller::Node(own)
+                && let Request::QueryStale { query } = &request
+                && let Some((Tagged::Again(seen, sender), bytes)) = Tagged::decode_with_data(query)
+            {
+                return Inbound::Local(LocalInput::Again(id, seen, sender.into(), bytes));
+            }
+            Inbound::Request { id, from: Requester::Role(from), request: request.into() }
+        }
+        Input::Link { name, state } => Inbound::Local(LocalInput::Link { name, state }),
+        Input::Unreachable(node) => Inbound::Local(LocalInput::Unreachable(node)),
+        Input::WallClock(wall) => Inbound::Local(LocalInput::WallClock(wall)),
+        Input::Gossip(input) => Inbound::Local(LocalInput::Gossip(input)),
+        Input::Leave => Inbound::Local(LocalInput::Leave),
+        Input::Written(id) => store(StoreResult::Written(id)),
+        Input::WriteFailed { id, reason } => store(StoreResult::WriteFailed { id, reason }),
+        Input::Read { id, batches } => store(StoreResult::Read { reader: id.into(), batches }),
+        Input::ReadFailed { id, reason } => store(StoreResult::ReadFailed { reader: id.into(), reason }),
+        Input::SnapshotBuilt(state) => Inbound::JobDone(JobResult::SnapshotBuilt(state)),
+        Input::SnapshotSaved => store(StoreResult::SnapshotSaved),
+        Input::SnapshotFailed { reason } => store(StoreResult::SnapshotFailed { reason }),
+    }
+}
+
+/// Returns the ID of a request, or of a result that travels as one.
+pub(in crate::node) fn request_id(input: &Input) -> Option<RequestId> {
+    let Input::Request { id, .. } = input else { return None };
+    input.announced_sender().is_none().then_some(*id)
+}
+
+/// Decodes a request with an ID that no driver assigns to a caller.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other value is an input of the driver")]
+fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Option<Inbound> {
+    if let Some(sender) = announced(job, request) {
+        return Some(Inbound::Local(LocalInput::Sender(sender.into())));
+    }
+    if from != Caller::Node(own) {
+        return None;
+    }
+    if let Some(result) = job::decode(job, request) {
+        return Some(Inbound::JobDone(result));
+    }
+    Some(Inbound::Local(LocalInput::Store(match tagged_in(request)? {
+        Tagged::RoomIsBack => StoreResult::RoomIsBack,
+        Tagged::Upkeep(result) => StoreResult::Upkeep(result),
+        _ => return None,
+    })))
+}
+
+fn tagged_in(request: &Request) -> Option<Tagged> {
+    let Request::QueryStale { query } = request else { return None };
+    Tagged::decode(query)
+}
+
+fn announced(job: JobId, request: &Request) -> Option<Sender> {
+    if job != JobId::new(SENDER) {
+        return None;
+    }
+    if let Tagged::Sender(sender) = tagged_in(request)? { Some(sender) } else { None }
+}
+
+fn encode(job: JobId, from: Caller, tagged: &Tagged) -> Input {
+    Input::Request {
+        id: ids::of_job(job),
+        from,
+        request: Request::QueryStale { query: envelope::encode(tagged) },
+    }
+}
+
+/// Encodes [`StoreResult::RoomIsBack`].
+pub(in crate::node) fn room_is_back(node: NodeId, now: Instant) -> Input {
+    encode(JobId::at(now), Caller::Node(node), &Tagged::RoomIsBack)
+}
+
+impl Input {
+    pub(crate) fn again(
+        id: RequestId,
+        from: Caller,
+        seen: crate::base::id::LogIndex,
+        sender: Sender,
+        query: &[u8],
+    ) -> Input {
+        let query = Tagged::Again(seen, sender).encode_with_data(query);
+        Input::Request { id, from, request: Request::QueryStale { query } }
+    }
+
+    /// Creates the input that reports the result of the task of [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) to `node`.
+    #[must_use]
+    pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {
+        encode(JobId::new(UPKEEP), Caller::Node(node), &Tagged::Upkeep(result))
+    }
+
+    /// Creates the input that tells a node the name and the certificate behind the following requests.
+    ///
+    /// It applies to each [`Input::Request`] whose caller has the role of `sender`, until the next such input. It has
+    /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
+    #[must_use]
+    pub fn sender(sender: Sender) -> Input {
+        encode(JobId::new(SENDER), sender.principal.role(), &Tagged::Sender(sender))
+    }
+
+    /// Returns the sender that this input announces.
+    #[must_use]
+    pub fn announced_sender(&self) -> Option<Sender> {
+        let Input::Request { id, request, .. } = self else { return None };
+        announced(ids::job_in(*id)?, request)
+    }
+}

@@ -1,0 +1,95 @@
+//! The result of a job travels as a request of the node to itself, so observers and flight recordings see an ordinary input.
+//!
+//! The answer of a query and the message of its panic take the place of a query and of a command, whose bytes a recording
+//! redacts.
+
+use bytes::Bytes;
+
+use super::envelope::{self, Tagged};
+use super::ids;
+use crate::base::id::NodeId;
+use crate::cluster_state::session::Proposal;
+use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
+use crate::node::{Caller, Input, Request};
+use crate::partition::metadata::{Command, PlanPart};
+
+/// Encodes the result of a job of this node.
+pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
+    let plain = |tagged: Tagged| Request::QueryStale { query: envelope::encode(&tagged) };
+    let with_data =
+        |tagged: Tagged, data: &[u8]| Request::QueryStale { query: tagged.encode_with_data(data) };
+    // The node needs no ID for a job of which only one runs at a time.
+    let (executor, other) = (JobId::new(0), JobId::new(1));
+    let (job, request) = match result {
+        JobResult::SnapshotBuilt(state) => return Input::SnapshotBuilt(state),
+        JobResult::Executed { count } => (executor, plain(Tagged::Executed { count })),
+        JobResult::FrozenQuery { job, outcome } => match outcome {
+            FrozenOutcome::Answer(answer) => (job, Request::Query { query: answer }),
+            FrozenOutcome::Panicked(message) => (job, Request::Propose(Proposal::Command(message.into()))),
+            FrozenOutcome::Failed(reason) => (job, with_data(Tagged::NoAnswer, reason.as_bytes())),
+            FrozenOutcome::NotRun => (job, plain(Tagged::NoAnswer)),
+        },
+        JobResult::Audited(digest) => (other, plain(Tagged::Audited(digest))),
+        JobResult::DatabaseChecked { report, request } => {
+            (other, with_data(Tagged::DatabaseChecked(report), &request))
+        }
+        JobResult::PieceRead { to, piece } => (other, with_data(Tagged::PieceRead(to), &piece)),
+        JobResult::DatabaseFailed(reason) => (other, with_data(Tagged::DatabaseFailed, reason.as_bytes())),
+        JobResult::Exported { key, result, data } => (other, with_data(Tagged::Exported(key, result), &data)),
+        JobResult::PlanFound { job, changes } => {
+            let part = PlanPart::First { last: None };
+            (job, Request::metadata(Command::SubmitPlan { part, changes, is_last: true }))
+        }
+        JobResult::MetadataEncoded { job, metadata } => {
+            (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
+        }
+    };
+    Input::Request { id: ids::of_job(job), from: Caller::Node(node), request }
+}
+
+/// Decodes the request in the result of [`encode`].
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other request is the result of a job")]
+pub(super) fn decode(job: JobId, request: &Request) -> Option<JobResult> {
+    let frozen = |outcome| Some(JobResult::FrozenQuery { job, outcome });
+    match request {
+        Request::Query { query: answer } => frozen(FrozenOutcome::Answer(answer.clone())),
+        Request::Propose(Proposal::Command(message)) => frozen(FrozenOutcome::Panicked(text(message))),
+        Request::Propose(Proposal::Metadata(command)) => match &**command {
+            Command::SubmitPlan { changes, .. } => {
+                Some(JobResult::PlanFound { job, changes: changes.clone() })
+            }
+            _ => None,
+        },
+        Request::QueryStale { query } => decode_envelope(job, query),
+        _ => None,
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other value is the result of a job")]
+fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
+    if let Some(metadata) = envelope::decode_verbatim(bytes) {
+        let metadata = Some(metadata).filter(|metadata| !metadata.is_empty());
+        return Some(JobResult::MetadataEncoded { job, metadata });
+    }
+    if let Some((tagged, data)) = Tagged::decode_with_data(bytes) {
+        return Some(match tagged {
+            Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::Failed(text(&data)) },
+            Tagged::DatabaseChecked(report) => JobResult::DatabaseChecked { report, request: data },
+            Tagged::PieceRead(to) => JobResult::PieceRead { to, piece: data },
+            Tagged::DatabaseFailed => JobResult::DatabaseFailed(text(&data)),
+            Tagged::Exported(key, result) => JobResult::Exported { key, result, data },
+            _ => return None,
+        });
+    }
+    Some(match Tagged::decode(bytes)? {
+        Tagged::Executed { count } => JobResult::Executed { count },
+        Tagged::Audited(digest) => JobResult::Audited(digest),
+        Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun },
+        _ => return None,
+    })
+}
+
+/// In a replay, the bytes of a message are a hash.
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,208 @@
+//! Decodes the messages of peers, and encodes those of this node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::envelope::{self, Tagged};
+use super::note::Note;
+use super::{records, token};
+use crate::base::id::{BootId, LogIndex, NodeId, Term};
+use crate::cluster_state::session::Proposal;
+use crate::node::protocol::message::{Introduction, PeerMessage, Probe, StateMessage};
+use crate::node::protocol::request::Submitted;
+use crate::node::{CallId, Message, Reply, SnapshotMessage, SnapshotMeta};
+use crate::raft::{Content, Entry, Membership, Position};
+
+/// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
+const PROBE: u64 = 1 << 63;
+
+/// Values of the length of a snapshot at index 0, which no snapshot has.
+const STATE_REQUEST: u64 = 1;
+const STATE_PIECE: u64 = 2;
+const WANTS_SNAPSHOT: u64 = 3;
+
+pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
+    match message {
+        Message::Formation(message) => PeerMessage::Formation(message),
+        Message::Raft(message) => PeerMessage::Raft(message),
+        Message::Forward { call, term, proposal } => PeerMessage::Forward { call, term, proposal },
+        Message::Forwards { term, wanted } => {
+            PeerMessage::Forwards { term, proposals: attach_senders(wanted) }
+        }
+        Message::Forwarded { call, reply } if call.node == from => {
+            decode_notes(call.boot, &reply).unwrap_or(PeerMessage::Unknown)
+        }
+        Message::Forwarded { call, reply } => PeerMessage::Forwarded { call, reply },
+        Message::Transfer(message) => match decode_state_message(&message) {
+            Some(message) => PeerMessage::StateTransfer(message),
+            None => PeerMessage::Snapshot(message),
+        },
+        Message::ReadIndex(call) => {
+            decode_probe(call).map_or(PeerMessage::ReadIndex(call), PeerMessage::Probe)
+        }
+        Message::ReadIndexAt { call, index } => match decode_probe(call) {
+            Some(probe) => PeerMessage::ProbeAnswer { probe, commit: index },
+            None => PeerMessage::ReadIndexAt { call, index },
+        },
+        Message::Announce { listing, life, proves } => PeerMessage::Announce { listing, life, proves },
+        Message::Notice { to, token, notice } => {
+            PeerMessage::Notice { to, token: token::decode(token), notice }
+        }
+        Message::Meet { address } => PeerMessage::Meet { address },
+        Message::Dismissed { node } => PeerMessage::Dismissed { node },
+        Message::Beat(beat) => PeerMessage::Beat(beat),
+        Message::Alterations(alterations) => PeerMessage::Alterations(alterations),
+        Message::Records(message) => records::decode(message),
+    }
+}
+
+/// Encodes a message of the process with this node ID and boot number.
+pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
+    // No call has the number 0.
+    let no_call = CallId { node, boot, number: 0 };
+    let at = Position::default();
+    match message {
+        PeerMessage::Formation(message) => Message::Formation(message),
+        PeerMessage::Raft(message) => Message::Raft(message),
+        PeerMessage::Forward { call, term, proposal } => Message::Forward { call, term, proposal },
+        PeerMessage::Forwards { term, proposals } => {
+            Message::Forwards { term, wanted: name_senders(proposals, no_call) }
+        }
+        PeerMessage::Forwarded { call, reply } => Message::Forwarded { call, reply },
+        PeerMessage::Snapshot(message) => Message::Transfer(message),
+        PeerMessage::StateTransfer(message) => Message::Transfer(encode_state_message(message)),
+        PeerMessage::ReadIndex(call) => Message::ReadIndex(call),
+        PeerMessage::ReadIndexAt { call, index } => Message::ReadIndexAt { call, index },
+        PeerMessage::Probe(probe) => Message::ReadIndex(encode_probe(probe)),
+        PeerMessage::ProbeAnswer { probe, commit } => {
+            Message::ReadIndexAt { call: encode_probe(probe), index: commit }
+        }
+        PeerMessage::Announce { listing, life, proves } => Message::Announce { listing, life, proves },
+        PeerMessage::Notice { to, token, notice } => {
+            Message::Notice { to, token: token::encode(token), notice }
+        }
+        PeerMessage::Meet { address } => Message::Meet { address },
+        PeerMessage::Dismissed { node } => Message::Dismissed { node },
+        PeerMessage::Beat(beat) => Message::Beat(beat),
+        PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
+        PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
+        PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
+        PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks }) => {
+            let notes =
+                [Note::Introduction { rules, asks }].into_iter().chain(initial_state.map(Note::InitialState));
+            encode_notes(CallId { boot, ..no_call }, at, notes)
+        }
+        PeerMessage::Behind => encode_notes(no_call, at, [Note::Behind]),
+        PeerMessage::OlderCluster { node, is_final } => {
+            encode_notes(no_call, at, [Note::OlderCluster { node, is_final }])
+        }
+        PeerMessage::ClusterAge { time, listing, applied } => {
+            encode_notes(no_call, applied, [Note::ClusterAge { time, node, listing }])
+        }
+        PeerMessage::Unknown => encode_notes(no_call, at, []),
+    }
+}
+
+impl Message {
+    /// Returns whether this is a chunk of a snapshot.
+    pub(crate) fn is_snapshot_chunk(&self) -> bool {
+        let Message::Transfer(chunk @ SnapshotMessage::Part { .. }) = self else { return false };
+        decode_state_message(chunk).is_none()
+    }
+
+    /// Returns whether this is a readiness probe or its answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_probe(&self) -> bool {
+        let (Message::ReadIndex(call) | Message::ReadIndexAt { call, .. }) = self else { return false };
+        decode_probe(*call).is_some()
+    }
+}
+
+fn encode_notes(call: CallId, at: Position, notes: impl IntoIterator<Item = Note>) -> Message {
+    let entries = notes.into_iter().map(|note| Entry { at, content: Content::Command(note.encode()) });
+    Message::Forwarded { call, reply: Box::new(Reply::Entries(entries.collect())) }
+}
+
+fn decode_notes(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
+    let Reply::Entries(entries) = reply else { return None };
+    let note = |place: usize| Note::decode(entries.get(place)?.command()?);
+    Some(match note(0)? {
+        Note::Introduction { rules, asks } => {
+            let initial_state = if let Some(Note::InitialState(hash)) = note(1) { Some(hash) } else { None };
+            PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks })
+        }
+        Note::InitialState(_) => return None,
+        Note::Behind => PeerMessage::Behind,
+        Note::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
+        Note::ClusterAge { time, listing, .. } => {
+            PeerMessage::ClusterAge { time, listing, applied: entries[0].at }
+        }
+    })
+}
+
+/// Puts an item that names the sender before each run of that sender's proposals.
+fn name_senders(proposals: Vec<(CallId, Submitted)>, no_call: CallId) -> Vec<(CallId, Proposal)> {
+    let mut items = Vec::with_capacity(proposals.len() + 1);
+    let mut named = None;
+    for (call, Submitted { sender, proposal }) in proposals {
+        if let Some(sender) = sender.filter(|sender| named.as_ref() != Some(sender)) {
+            items.push((no_call, Proposal::Command(envelope::encode(&Tagged::Sender(*sender)))));
+            named = Some(sender);
+        }
+        items.push((call, proposal));
+    }
+    items
+}
+
+fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
+    let mut proposals = Vec::with_capacity(items.len());
+    let mut sender = None;
+    for (call, proposal) in items {
+        if call.number > 0 {
+            proposals.push((call, Submitted { sender: sender.clone(), proposal }));
+        } else if let Some(Tagged::Sender(named)) = proposal.command().and_then(|bytes| Tagged::decode(bytes))
+        {
+            sender = Some(Arc::new(named));
+        } else {
+            sender = None;
+        }
+    }
+    proposals
+}
+
+fn encode_probe(probe: Probe) -> CallId {
+    CallId { node: probe.node, boot: probe.boot, number: PROBE | probe.sent_micros }
+}
+
+fn decode_probe(call: CallId) -> Option<Probe> {
+    let CallId { node, boot, number } = call;
+    (number & PROBE != 0).then_some(Probe { node, boot, sent_micros: number & !PROBE })
+}
+
+fn encode_state_message(message: StateMessage) -> SnapshotMessage {
+    let (length, offset, bytes) = match message {
+        StateMessage::Request(number, request) => (STATE_REQUEST, number, request),
+        StateMessage::Piece(number, piece) => (STATE_PIECE, number, piece),
+        StateMessage::WantsSnapshot(index) => (WANTS_SNAPSHOT, index.value(), Bytes::new()),
+    };
+    let meta = SnapshotMeta {
+        term: Term::default(),
+        at: Position::default(),
+        membership: Membership::default(),
+        length,
+        checksum: 0,
+    };
+    SnapshotMessage::Part { parcel: meta, offset, bytes }
+}
+
+fn decode_state_message(message: &SnapshotMessage) -> Option<StateMessage> {
+    let SnapshotMessage::Part { parcel: meta, offset, bytes } = message else { return None };
+    match (meta.at == Position::default()).then_some(meta.length)? {
+        STATE_REQUEST => Some(StateMessage::Request(*offset, bytes.clone())),
+        STATE_PIECE => Some(StateMessage::Piece(*offset, bytes.clone())),
+        WANTS_SNAPSHOT => Some(StateMessage::WantsSnapshot(LogIndex::new(*offset))),
+        _ => None,
+    }
+}

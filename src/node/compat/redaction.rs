@@ -1,0 +1,24 @@
+//! Finds the user data inside carriers, so that a [flight recording](crate::flight) can redact it and still be replayed.
+
+use bytes::Bytes;
+
+use super::note::Note;
+use super::{envelope, exchange};
+
+/// Replaces the user data in a command, a query or an answer by `fill`, and keeps what the node reads.
+pub(crate) fn payload(bytes: &[u8], fill: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
+    exchange::encode_again(bytes).unwrap_or_else(|| {
+        let (for_node, of_user) = envelope::split(bytes);
+        [for_node, &fill(of_user)].concat().into()
+    })
+}
+
+/// Returns whether [`payload`] keeps the first bytes of this command, query or answer.
+pub(crate) fn keeps_head(bytes: &[u8]) -> bool {
+    envelope::is_envelope(bytes)
+}
+
+/// Redacts the content of an entry that carries a message. Returns `None` for any other entry.
+pub(crate) fn entry(bytes: &[u8]) -> Option<Bytes> {
+    Note::decode(bytes).map(|note| note.encode())
+}

@@ -1,0 +1,63 @@
+//! A rejection that an earlier release does not know travels as the text of [`Rejection::NotRecorded`].
+//!
+//! That release shows the text, and does not retry.
+
+use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+use crate::base::payload;
+use crate::cluster_state::session::SESSIONS_END;
+use crate::node::Rejection;
+
+const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
+const DENIED: &str = "access denied: ";
+const ONLY_COPY: &str = "the removal would lose records: ";
+
+/// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
+fn disk_full() -> Rejection {
+    Rejection::NotRecorded(Rejection::DiskFull.to_string())
+}
+
+/// Encodes a rejection for a cluster at this feature level, whose nodes and clients may not know it yet.
+pub(in crate::node) fn encode(rejection: Rejection, feature_level: u16) -> Rejection {
+    if rejection == Rejection::DiskFull && feature_level < SESSIONS_END { disk_full() } else { rejection }
+}
+
+/// Returns the rejection that a released variant carries, or else that variant.
+pub(crate) fn decode(rejection: Rejection) -> Rejection {
+    let Rejection::NotRecorded(text) = &rejection else { return rejection };
+    if let Some(text) = text.strip_prefix(QUERY_PANICKED) {
+        Rejection::QueryPanicked(text.to_owned())
+    } else if let Some(text) = text.strip_prefix(DENIED) {
+        Rejection::Denied(text.to_owned())
+    } else if let Some(text) = text.strip_prefix(ONLY_COPY) {
+        Rejection::OnlyCopy(text.to_owned())
+    } else if rejection == disk_full() {
+        Rejection::DiskFull
+    } else {
+        rejection
+    }
+}
+
+pub(in crate::node) fn serialize<S: Serializer>(
+    rejection: &Rejection,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let (prefix, text) = if let Rejection::QueryPanicked(text) = rejection {
+        (QUERY_PANICKED, text)
+    } else if let Rejection::Denied(text) = rejection {
+        (DENIED, text)
+    } else if let Rejection::OnlyCopy(text) = rejection {
+        (ONLY_COPY, text)
+    } else {
+        return rejection.serialize(serializer);
+    };
+    Rejection::NotRecorded(format!("{prefix}{}", payload::shown(text))).serialize(serializer)
+}
+
+pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Rejection, D::Error> {
+    // A follower passes the carrier of a full disk on as it is, because its client may be of an earlier release.
+    let rejection = Rejection::deserialize(deserializer)?;
+    Ok(if rejection == disk_full() { rejection } else { decode(rejection) })
+}

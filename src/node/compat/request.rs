@@ -1,0 +1,122 @@
+//! Decodes the requests of callers, and encodes those that [`Request`] has no variant for.
+
+use bytes::Bytes;
+
+use super::envelope::{self, Tagged};
+use super::exchange;
+use crate::application::access::Change;
+use crate::node::Request;
+use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
+
+impl From<Request> for RemoteRequest {
+    fn from(request: Request) -> RemoteRequest {
+        match request {
+            Request::Propose(proposal) => RemoteRequest::Propose(proposal),
+            Request::Query { query } => RemoteRequest::Query(query),
+            Request::QueryStale { query } if envelope::is_envelope(&query) => decode_envelope(&query),
+            Request::QueryStale { query } => RemoteRequest::QueryStale(query),
+            Request::Status => RemoteRequest::Status,
+            Request::Entries { from, limit } => RemoteRequest::Entries { from, limit },
+            Request::Members => RemoteRequest::Members,
+            Request::AddMember { node, address, votes } => RemoteRequest::AddMember { node, address, votes },
+            Request::ChangeMembers(steps) => RemoteRequest::ChangeMembers(steps),
+            Request::HandOver { to } => RemoteRequest::HandOver { to },
+            Request::Metadata => RemoteRequest::Metadata,
+            Request::FollowMetadata { after } => RemoteRequest::FollowMetadata { after },
+            Request::Ask { partition, epoch, ask } => {
+                RemoteRequest::Partition { partition, epoch, request: ask }
+            }
+            Request::Explain { node } => RemoteRequest::Explain { node },
+            Request::Record => RemoteRequest::WriteFlight,
+        }
+    }
+}
+
+fn decode_envelope(query: &[u8]) -> RemoteRequest {
+    if let Some((direction, exchange)) = exchange::decode_request(query) {
+        // The server and the audit log go by the direction alone, so it must fit the questions.
+        let is_misplaced = match direction {
+            Direction::Write => exchange.deletions().next().is_some(),
+            Direction::Read => exchange.questions.iter().any(|(_, it)| it.question.produce().is_some()),
+        };
+        return if is_misplaced {
+            RemoteRequest::Illegal
+        } else {
+            RemoteRequest::Exchange(direction, exchange)
+        };
+    }
+    let Some(tagged) = Tagged::decode(query) else { return RemoteRequest::Unknown };
+    RemoteRequest::Node(match tagged {
+        Tagged::Health => NodeRequest::Health,
+        Tagged::Snapshot => NodeRequest::Snapshot,
+        Tagged::Enroll(request) => NodeRequest::Enroll(request),
+        Tagged::AwaitApplied(index) => NodeRequest::AwaitApplied(index),
+        Tagged::Export(key, request) => NodeRequest::Export(key, request),
+        Tagged::ScrubRate(rate) => NodeRequest::ScrubRate(rate),
+        Tagged::Policy => NodeRequest::Policy,
+        Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
+        Tagged::RoomIsBack
+        | Tagged::Executed { .. }
+        | Tagged::Audited(_)
+        | Tagged::NoAnswer
+        | Tagged::DatabaseChecked(_)
+        | Tagged::PieceRead(_)
+        | Tagged::DatabaseFailed
+        | Tagged::Exported(..)
+        | Tagged::Upkeep(_)
+        | Tagged::Sender(_)
+        | Tagged::Again(..) => return RemoteRequest::Illegal,
+    })
+}
+
+impl NodeRequest {
+    /// Returns the bytes that the request has on the wire, and in a file.
+    pub(crate) fn encode(self) -> Bytes {
+        envelope::encode(&match self {
+            NodeRequest::Health => Tagged::Health,
+            NodeRequest::Snapshot => Tagged::Snapshot,
+            NodeRequest::Enroll(request) => Tagged::Enroll(request),
+            NodeRequest::AwaitApplied(index) => Tagged::AwaitApplied(index),
+            NodeRequest::Export(key, request) => Tagged::Export(key, request),
+            NodeRequest::ScrubRate(rate) => Tagged::ScrubRate(rate),
+            NodeRequest::Policy => Tagged::Policy,
+            NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
+        })
+    }
+}
+
+impl From<NodeRequest> for Request {
+    fn from(request: NodeRequest) -> Request {
+        Request::of_encoded(request.encode())
+    }
+}
+
+impl Request {
+    /// Returns the request whose bytes [`NodeRequest::encode`] has returned.
+    pub(crate) fn of_encoded(bytes: Bytes) -> Request {
+        Request::QueryStale { query: bytes }
+    }
+
+    /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.
+    #[must_use]
+    pub fn snapshot() -> Request {
+        NodeRequest::Snapshot.into()
+    }
+
+    /// Creates a request that limits the [scrub](crate::guide::damage#scrub) of a node until it restarts.
+    ///
+    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
+    #[must_use]
+    pub fn scrub_rate(bytes_per_second: u64) -> Request {
+        NodeRequest::ScrubRate(bytes_per_second).into()
+    }
+}
+
+impl Change {
+    /// Returns the change that a request asks for.
+    #[must_use]
+    pub fn in_request(request: &Request) -> Option<Change> {
+        let Request::QueryStale { query } = request else { return None };
+        if let Tagged::ChangePolicy(change) = Tagged::decode(query)? { Some(change) } else { None }
+    }
+}

@@ -1,0 +1,26 @@
+//! The highest token stands for none, in a notice and in the directory.
+
+use crate::base::id::{PeerName, Token};
+use crate::cluster_state::directory::Listing;
+
+const NONE: Token = Token::new(u64::MAX);
+
+pub(super) fn encode(token: Option<Token>) -> Token {
+    token.unwrap_or(NONE)
+}
+
+pub(super) fn decode(token: Token) -> Option<Token> {
+    Some(token).filter(|token| *token != NONE)
+}
+
+impl Listing {
+    /// Returns the entry of a member that an operator has added, and that has not announced itself yet.
+    pub(in crate::node) fn unclaimed(address: PeerName, votes: bool) -> Listing {
+        Listing { address, token: NONE, votes }
+    }
+
+    /// Returns the token of the member's disk, once the member has announced itself.
+    pub(in crate::node) fn claimed_by(&self) -> Option<Token> {
+        decode(self.token)
+    }
+}

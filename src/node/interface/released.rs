@@ -1,0 +1,87 @@
+//! The released interface of a node, which translates [`Input`]s and hands out jobs and upkeep through separate methods.
+
+use crate::application::state_machine::{Frozen, StateMachine};
+use crate::base::machine::Machine;
+use crate::base::time::Instant;
+use crate::node::{BackgroundJob, Input, Job, Node, Output, Rejection, compat};
+use crate::partition::upkeep::Upkeep;
+
+impl<S: StateMachine> Machine for Node<S> {
+    type Input = Input;
+    type Output = Output;
+
+    fn handle(&mut self, now: Instant, input: Input) {
+        let rejected = compat::input::request_id(&input).filter(|_| self.halted.is_some());
+        match rejected {
+            Some(id) => {
+                self.note_time(now);
+                self.cx.refuse_request(id, Rejection::Halted);
+            }
+            None => self.step(now, compat::input::decode(input, self.cx.config.id)),
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.fire_timers(now);
+    }
+
+    fn poll(&mut self) -> Option<Output> {
+        self.next_output()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.next_deadline()
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Returns the next task of the [scrub or the repair](crate::partition::upkeep), if there is one.
+    ///
+    /// Call this after draining the outputs. Have the store do the task in order with its writes, and pass the result with
+    /// [`Input::upkeep_done`]. If a driver never calls this, damaged records stay damaged.
+    pub fn poll_upkeep(&mut self) -> Option<Upkeep> {
+        self.state.repair.take_task(self.state.replica_host.replicas.as_ref())
+    }
+
+    /// Returns the next job that the driver must run, if there is one.
+    ///
+    /// After draining the outputs, call this until it returns `None`. Run each job on another thread, and pass the
+    /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
+    /// loses its leadership.
+    pub fn poll_job(&mut self) -> Option<Job> {
+        self.poll_job_on_copy().or_else(|| self.take_order().map(Job::Background))
+    }
+
+    /// Like [`poll_job`](Node::poll_job), but leaves out the job that takes the state machine.
+    pub(crate) fn poll_job_on_copy(&mut self) -> Option<Job> {
+        self.take_job().map(Job::Snapshot).or_else(|| self.take_background_job().map(Job::Background))
+    }
+
+    /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.
+    #[doc(hidden)]
+    pub fn take_job(&mut self) -> Option<Frozen> {
+        self.cx.jobs.waiting.take()
+    }
+
+    /// Like [`poll_job`](Node::poll_job), but returns only background jobs.
+    ///
+    /// If a driver calls neither method, the node does this work itself, which blocks it for seconds when there are
+    /// many thousands of partitions.
+    #[doc(hidden)]
+    pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
+        self.take_work().map(|work| BackgroundJob::new(self.cx.config.id, work))
+    }
+
+    /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
+    pub(crate) fn discard_jobs(&mut self) {
+        while self.state.control.has_helper && self.take_background_job().is_some() {}
+    }
+
+    /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.
+    ///
+    /// Calling this method has no effect until the driver passes the input to the node.
+    #[must_use]
+    pub fn room_is_back(&self) -> Input {
+        compat::input::room_is_back(self.cx.config.id, self.cx.now)
+    }
+}

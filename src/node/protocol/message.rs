@@ -1,0 +1,143 @@
+//! The messages that nodes send each other.
+
+use core::net::SocketAddr;
+use core::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::request::Submitted;
+use crate::application::state_machine::Rules;
+use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, Term, Token};
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::{ClusterTime, Proposal};
+use crate::node::{CallId, Life, Notice, Reply, SnapshotMessage};
+use crate::partition::controller::Heartbeat;
+use crate::partition::metadata::Alteration;
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::traffic::Traffic;
+use crate::raft::Position;
+use crate::{formation, raft};
+
+/// A message from one node to another. [`Message`](crate::node::Message) documents the variants that it shares.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum PeerMessage {
+    Formation(formation::Message),
+    Raft(raft::Message),
+    Forward {
+        call: CallId,
+        term: Term,
+        proposal: Proposal,
+    },
+    Forwards {
+        term: Term,
+        proposals: Vec<(CallId, Submitted)>,
+    },
+    Forwarded {
+        call: CallId,
+        reply: Box<Reply>,
+    },
+    Snapshot(SnapshotMessage),
+    StateTransfer(StateMessage),
+    ReadIndex(CallId),
+    ReadIndexAt {
+        call: CallId,
+        index: Option<LogIndex>,
+    },
+    /// Asks for the commit index, to learn whether the sender has caught up and whether the recipient hears it.
+    Probe(Probe),
+    /// Only a leader answers with an index.
+    ProbeAnswer {
+        probe: Probe,
+        commit: Option<LogIndex>,
+    },
+    Announce {
+        listing: Listing,
+        life: Life,
+        proves: Option<CallId>,
+    },
+    Notice {
+        to: NodeId,
+        /// The disk that it is for, if it responds to an announcement.
+        token: Option<Token>,
+        notice: Notice,
+    },
+    Meet {
+        address: SocketAddr,
+    },
+    Dismissed {
+        node: NodeId,
+    },
+    Beat(Box<Heartbeat>),
+    Alterations(Vec<Alteration>),
+    Replicas(Traffic),
+    Repair(RepairMessage),
+    Introduction(Introduction),
+    /// Tells the leader that the sender's state machine is behind.
+    Behind,
+    /// Tells a follower that this node leads an older cluster of the same name.
+    OlderCluster {
+        node: NodeId,
+        /// Whether the verdict lasts until a restart. Otherwise the leader repeats it for as long as it holds.
+        is_final: bool,
+    },
+    /// Tells a node of another cluster for how long the sender's cluster has had a leader.
+    ClusterAge {
+        time: ClusterTime,
+        /// The sender's entry in the directory, and its applied index and term.
+        listing: Listing,
+        applied: Position,
+    },
+    /// A message of a later release.
+    Unknown,
+}
+
+/// A message about a state on disk. The database decides what requests and pieces contain.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum StateMessage {
+    /// A numbered request for the next piece.
+    Request(u64, Bytes),
+    /// The answer to the request with this number.
+    Piece(u64, Bytes),
+    /// The sender needs a snapshot at or after this index.
+    WantsSnapshot(LogIndex),
+}
+
+/// A readiness probe.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Probe {
+    /// The process that has sent it.
+    pub(crate) node: NodeId,
+    pub(crate) boot: BootId,
+    /// Time on the clock of that process, in microseconds.
+    pub(crate) sent_micros: u64,
+}
+
+/// A message that replaces damaged records.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum RepairMessage {
+    Request(RepairRequest),
+    /// The first batches of the range, or none if the sender cannot supply them.
+    Answer(RepairRequest, Vec<Batch>),
+}
+
+/// A range of records that a node needs from another replica.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct RepairRequest {
+    /// Epoch under which the asking process is registered.
+    pub(crate) session: NodeEpoch,
+    pub(crate) partition: PartitionId,
+    pub(crate) offsets: Range<Offset>,
+}
+
+/// Tells another node which state machine the sender runs.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Introduction {
+    pub(crate) boot: BootId,
+    /// The name and versions that its binary supports.
+    pub(crate) rules: Rules,
+    /// Hash of its initial state, if it may found a cluster.
+    pub(crate) initial_state: Option<u64>,
+    /// Whether the recipient is asked to introduce itself, too.
+    pub(crate) asks: bool,
+}

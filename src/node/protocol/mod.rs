@@ -1,0 +1,95 @@
+//! The types that a node works on. Each variant says what it is, and any of them may grow.
+//!
+//! ```text
+//!   a peer     ─► PeerMessage ───┐
+//!   a caller   ─► RemoteRequest ─┤
+//!   the driver ─► LocalInput ────┼─► Inbound ─► Node::step
+//!   a job      ─► JobResult ─────┘
+//! ```
+//!
+//! The source of an input decides its type, so a caller cannot send what only a job or the driver may. These types have no
+//! encoding of their own: [`compat`](super::compat) translates them from and to the released types and the wire.
+
+pub(crate) mod job;
+pub(crate) mod message;
+pub(crate) mod request;
+
+use std::sync::Arc;
+
+use self::job::JobResult;
+use self::message::PeerMessage;
+use self::request::RemoteRequest;
+use super::{Caller, LinkState};
+use crate::application::access::Sender;
+use crate::base::id::{LogIndex, NodeId, PeerName, ReadId, RequestId, WriteId};
+use crate::base::time::WallSeconds;
+use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::UpkeepResult;
+use crate::swim;
+
+/// A decoded input of a node.
+#[derive(Debug)]
+pub(crate) enum Inbound {
+    Message { from: NodeId, message: PeerMessage },
+    Request { id: RequestId, from: Requester, request: RemoteRequest },
+    Local(LocalInput),
+    JobDone(JobResult),
+}
+
+/// The caller of a request, as far as the driver has identified it.
+#[derive(Debug)]
+pub(crate) enum Requester {
+    /// Only its role. It is the sender of the last [`LocalInput::Sender`] if that has this role.
+    Role(Caller),
+}
+
+/// An input that only the node's own driver can produce.
+#[derive(Debug)]
+pub(crate) enum LocalInput {
+    Link {
+        name: PeerName,
+        state: LinkState,
+    },
+    /// The transport has dropped a message to this node.
+    Unreachable(NodeId),
+    Gossip(swim::Input),
+    WallClock(WallSeconds),
+    /// Begin a graceful shutdown.
+    Leave,
+    /// The following requests come from this sender.
+    Sender(Arc<Sender>),
+    Again(RequestId, LogIndex, Arc<Sender>, bytes::Bytes),
+    Store(StoreResult),
+}
+
+/// The result of an operation of the store.
+#[derive(Debug)]
+pub(crate) enum StoreResult {
+    Written(WriteId),
+    WriteFailed {
+        id: WriteId,
+        reason: String,
+    },
+    Read {
+        reader: Reader,
+        batches: Vec<Batch>,
+    },
+    ReadFailed {
+        reader: Reader,
+        reason: String,
+    },
+    SnapshotSaved,
+    SnapshotFailed {
+        reason: String,
+    },
+    Upkeep(UpkeepResult),
+    /// The disk, which was full, has room again.
+    RoomIsBack,
+}
+
+/// The part that waits for a read of records, with its own number for that read.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Reader {
+    Replicas(ReadId),
+    Repair(u64),
+}

@@ -1,0 +1,113 @@
+//! The requests that callers send to a node, and the replies that the released [`Reply`](crate::node::Reply) has no variant for.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::application::access::{self, Policy, PolicyError, Sender};
+use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
+use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse};
+use crate::cluster_state::session::Proposal;
+use crate::node::backup::data::{ExportRequest, ExportResult};
+use crate::node::{Health, MachineStatus};
+use crate::partition::replicas::exchange::{Exchange, Exchanged};
+use crate::partition::replicas::io::PartitionRequest;
+use crate::raft::Step;
+
+/// A request of a client, an operator or another node. [`Request`](crate::node::Request) documents the variants that it shares.
+#[derive(Debug, PartialEq)]
+pub(crate) enum RemoteRequest {
+    Propose(Proposal),
+    Query(Bytes),
+    QueryStale(Bytes),
+    Status,
+    Entries {
+        from: LogIndex,
+        limit: u32,
+    },
+    Members,
+    AddMember {
+        node: NodeId,
+        address: PeerName,
+        votes: bool,
+    },
+    ChangeMembers(Vec<Step>),
+    HandOver {
+        to: Option<NodeId>,
+    },
+    Metadata,
+    FollowMetadata {
+        after: LogIndex,
+    },
+    /// A request for one partition, which clients send before the feature level of exchanges.
+    Partition {
+        partition: PartitionId,
+        epoch: Option<LeaderEpoch>,
+        request: PartitionRequest,
+    },
+    /// Requests for any number of partitions.
+    Exchange(Direction, Exchange),
+    Explain {
+        node: NodeId,
+    },
+    WriteFlight,
+    Node(NodeRequest),
+    /// A request of a later release.
+    Unknown,
+    /// Something that no caller may send, such as the result of a job.
+    Illegal,
+}
+
+/// The direction in which a request moves records.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Direction {
+    Write,
+    Read,
+}
+
+/// A request to the node itself, not to its state machine.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum NodeRequest {
+    /// Return the status of the state machine, and the health of the node.
+    Health,
+    /// The same, and build a snapshot if the state has changed since the last one.
+    Snapshot,
+    /// A request about join tokens.
+    Enroll(EnrollmentRequest),
+    /// Reply as soon as this index is applied.
+    AwaitApplied(LogIndex),
+    /// A request about the export with this key.
+    Export(u64, ExportRequest),
+    /// Limit the scrub to this many bytes per second.
+    ScrubRate(u64),
+    /// Return the access policy, with a linearizable read.
+    Policy,
+    /// Change the access policy. The reply is [`Reply::Done`](crate::node::Reply::Done), or [`NodeReply::PolicyError`].
+    ChangePolicy(access::Change),
+}
+
+/// The reply to a [`NodeRequest`] or to an exchange.
+#[derive(Debug)]
+pub(crate) enum NodeReply<'a> {
+    /// The request has no result, or is unknown.
+    Empty,
+    Health(&'a MachineStatus, &'a Health),
+    Enrollment(&'a EnrollmentResponse),
+    Exported {
+        key: u64,
+        result: ExportResult,
+        data: &'a [u8],
+    },
+    Policy(&'a Policy),
+    PolicyError(&'a PolicyError),
+    Exchanged(&'a Exchanged),
+}
+
+/// A proposal on its way to the log.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Submitted {
+    /// `None` if a follower has forwarded it before it knew of access control.
+    pub(crate) sender: Option<Arc<Sender>>,
+    pub(crate) proposal: Proposal,
+}

@@ -1,0 +1,85 @@
+//! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
+
+use crate::application::state_machine::StateMachine;
+use crate::node::protocol::job::JobResult;
+use crate::node::protocol::{LocalInput, Reader, StoreResult};
+use crate::node::requests::replies::{Query, ReadRequest};
+use crate::node::{Halt, Node};
+
+impl<S: StateMachine> Node<S> {
+    pub(in crate::node) fn handle_local(&mut self, input: LocalInput) {
+        let Node { cx, state, .. } = self;
+        match input {
+            LocalInput::Link { name, state: link } => self.handle_link(name, link),
+            LocalInput::Unreachable(node) => {
+                cx.stats.unreachable += 1;
+                self.handle_unreachable(node);
+            }
+            LocalInput::Gossip(input) => self.handle_gossip(input),
+            LocalInput::WallClock(wall) => {
+                state.replica_host.note_wall_clock(cx.now, wall);
+                state.gossiping.note_wall_clock(cx, wall);
+            }
+            LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
+            LocalInput::Sender(sender) => cx.access.sender = Some(sender),
+            LocalInput::Again(id, seen, sender, bytes) => {
+                self.queue_question(id, ReadRequest::State(Query { sender, bytes, seen: Some(seen) }))
+            }
+            LocalInput::Store(result) => self.handle_store_result(result),
+        }
+    }
+
+    fn handle_store_result(&mut self, result: StoreResult) {
+        let Node { cx, state, .. } = self;
+        match result {
+            StoreResult::Written(id) => self.handle_written(id),
+            StoreResult::WriteFailed { id, reason } => self.halt(Halt::WriteFailed { id, reason }),
+            StoreResult::Read { reader: Reader::Replicas(id), batches } => {
+                state.replica_host.handle_read(id, batches)
+            }
+            StoreResult::Read { reader: Reader::Repair(number), batches } => {
+                state.repair.handle_read(cx, number, batches)
+            }
+            StoreResult::ReadFailed { reader: Reader::Replicas(id), reason } => {
+                if let Some((partition, offset)) = state.replica_host.handle_unreadable(id) {
+                    state.repair.handle_damage(cx, partition, offset, reason);
+                }
+            }
+            StoreResult::ReadFailed { reader: Reader::Repair(number), reason } => {
+                state.repair.handle_unreadable(cx, number, reason);
+            }
+            StoreResult::SnapshotSaved => self.snapshot_saved(),
+            StoreResult::SnapshotFailed { reason } => {
+                if let Err(halt) = state.snapshots.handle_failed(cx, reason) {
+                    self.halt(halt);
+                }
+            }
+            StoreResult::Upkeep(result) => {
+                if state.repair.handle_result(cx, result) && state.snapshots.task.is_none() {
+                    self.order_snapshot();
+                }
+            }
+            StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
+        }
+    }
+
+    pub(in crate::node) fn handle_job_result(&mut self, result: JobResult) {
+        let Node { cx, state, .. } = self;
+        match result {
+            JobResult::SnapshotBuilt(bytes) => self.snapshot_built(bytes),
+            JobResult::Executed { count } => self.handle_executed(count),
+            JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
+            JobResult::Audited(digest) => self.handle_audited(digest),
+            JobResult::DatabaseChecked { report, request } => {
+                self.handle_tended(report.as_ref().map(|report| (report, request)));
+            }
+            JobResult::PieceRead { to, piece } => state.fetch.handle_served(cx, to, piece),
+            JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
+            JobResult::Exported { key, result, data } => state.exports.handle_result(cx, key, result, &data),
+            JobResult::PlanFound { job, changes } => state.control.plan_found(job, changes),
+            JobResult::MetadataEncoded { job, metadata } => {
+                state.metadata_cache.handle_encoded(cx, &state.watchers, job, metadata);
+            }
+        }
+    }
+}
