@@ -123,7 +123,8 @@ impl World {
         for me in 1..=nodes {
             let (mut config, disk) = (config(me, nodes), world.disk(me));
             adapt(&mut config);
-            (disk.durable, disk.forgets) = (durable(me), true);
+            disk.durable = durable(me);
+            disk.forgets = true;
             world.start_with(config, KeyValue::default()).expect("a sound disk");
             world.input(me, Input::WallClock(WallSeconds(1_700_000_000)));
         }
@@ -241,7 +242,11 @@ fn flood(size: u64, request: impl Fn(u64) -> Request) -> World {
         for _ in 0..4 {
             let turn: Vec<Input> = inputs.by_ref().take(TURN).collect();
             world.observer.step = Some(("a turn of requests".to_owned(), Clock::now()));
-            world.step(leader, |node, now| turn.into_iter().for_each(|input| node.handle(now, input)));
+            world.step(leader, |node, now| {
+                for input in turn {
+                    node.handle(now, input);
+                }
+            });
         }
         world.pass(Duration::from_millis(5));
     }

@@ -46,7 +46,9 @@ fn proposals(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("a command of 256 bytes through three nodes");
     for count in [1, BATCH] {
         let mut cluster = Cluster::form(vec![KeyValue::default(); 3]);
-        cluster.disks.values_mut().for_each(|disk| disk.forgets = true);
+        for disk in cluster.disks.values_mut() {
+            disk.forgets = true;
+        }
         group.throughput(Throughput::Elements(count));
         group.bench_function(format!("{count} at a time"), |bencher| {
             bencher.iter(|| assert_eq!(cluster.propose(&command(), count), count))

@@ -86,7 +86,9 @@ fn comers(criterion: &mut Criterion) {
 fn rendezvous(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("the owner of a partition by rendezvous among 100 nodes");
     let mut ours = Rendezvous::new();
-    (0..100).for_each(|node| ours.add_node(&id(node)).expect("new nodes"));
+    for node in 0..100 {
+        ours.add_node(&id(node)).expect("new nodes");
+    }
     let theirs: HrwNodes<String> = HrwNodes::new((0..100).map(id));
     let mut partition = 0_u32;
     let mut next = move || {

@@ -107,10 +107,9 @@ impl Replicated for Jobs {
     }
 
     fn session_ended(&mut self, _context: &Context, session: LogIndex) {
-        self.queue
-            .values_mut()
-            .filter(|(_, worker)| *worker == Some(session))
-            .for_each(|(_, worker)| *worker = None);
+        for (_, worker) in self.queue.values_mut().filter(|(_, worker)| *worker == Some(session)) {
+            *worker = None;
+        }
     }
 
     fn query(&self, query: Query) -> usize {

@@ -1,7 +1,7 @@
 //! Checks the sources for rules that the compiler does not know, and reports what to do instead.
 //!
 //! * Each layer imports only the layers below it, see [`LAYERS`].
-//! * No two modules of the library import each other, directly or in a cycle.
+//! * No two modules import each other, directly or in a cycle. In the simulator, a re-export counts as an import.
 //! * No part of a node can change another one.
 //! * Only `node::compat` knows a carrier, and the parts of a node never see a released input.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
@@ -177,6 +177,8 @@ struct Imports {
     /// Path from which each module re-exports a name.
     names: BTreeMap<(Module, String), Module>,
     paths: Vec<(Module, Module)>,
+    /// The re-exports that are not among `paths`.
+    exports: Vec<(Module, Module)>,
 }
 
 fn words(path: &str) -> Module {
@@ -204,7 +206,7 @@ fn leaves(tree: &str) -> Vec<Module> {
     parts.iter().filter(|part| !part.trim().is_empty()).flat_map(|part| leaves(part)).map(whole).collect()
 }
 
-/// Returns the path from the root of the crate, or `None` for another crate.
+/// Returns the path from the root of the crate.
 fn from_root(module: &[String], path: &[String]) -> Option<Module> {
     let ups = path.iter().take_while(|word| *word == "super").count();
     match path.first()?.as_str() {
@@ -214,7 +216,8 @@ fn from_root(module: &[String], path: &[String]) -> Option<Module> {
         "crate" => Some(path[1..].to_vec()),
         "self" => Some([module, &path[1..]].concat()),
         "super" => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
-        _ => None,
+        // A child module, or else another crate or a type.
+        _ => Some([module, path].concat()),
     }
 }
 
@@ -249,12 +252,19 @@ impl Imports {
             let is_foreign = module.first().is_some_and(|part| path.first() != Some(part));
             let is_import =
                 exported.is_none() || is_foreign && !FACADES.contains(&module.join("::").as_str());
-            self.paths.extend(is_import.then(|| (module.clone(), path)));
+            let list = if is_import { &mut self.paths } else { &mut self.exports };
+            list.push((module.clone(), path));
         }
         let paths = code.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
         let paths =
             paths.filter(|path| path.contains("::")).filter_map(|path| from_root(module, &words(path)));
         self.paths.extend(paths.map(|path| (module.clone(), path)));
+    }
+
+    /// Counts each re-export as an import, except those of the crate's root, where only macros are defined.
+    fn with_exports(mut self) -> Imports {
+        self.paths.extend(self.exports.drain(..).filter(|(module, _)| !module.is_empty()));
+        self
     }
 
     /// Returns the other modules that each module imports.
@@ -304,14 +314,17 @@ fn imports_follow_the_layering() {
 
 #[test]
 fn modules_have_no_import_cycles() {
-    LAYERS.iter().for_each(|(directory, _)| assert_no_cycle(Imports::read(directory).arrows()));
+    assert_no_cycle(Imports::read("src").arrows());
+    assert_no_cycle(Imports::read("sim/src").with_exports().arrows());
 }
 
 fn assert_no_cycle(mut arrows: BTreeMap<Module, BTreeSet<Module>>) {
     // A module is in no cycle if it imports no remaining module, or no remaining module imports it.
     loop {
         let left: BTreeSet<Module> = arrows.keys().cloned().collect();
-        arrows.values_mut().for_each(|to| to.retain(|module| left.contains(module)));
+        for to in arrows.values_mut() {
+            to.retain(|module| left.contains(module));
+        }
         let imported: BTreeSet<Module> = arrows.values().flatten().cloned().collect();
         arrows.retain(|module, to| !to.is_empty() && imported.contains(module));
         if arrows.len() == left.len() {
@@ -380,6 +393,12 @@ fn only_the_translating_module_knows_a_carrier() {
     }
     complain(&complaints);
     assert_eq!(found, CARRIERS.iter().collect(), "the list of carriers is out of date");
+}
+
+#[test]
+fn node_directory_shows_its_subjects() {
+    let entries = fs::read_dir(root().join("src/node")).expect("a directory").count();
+    assert!(entries <= 22, "src/node has {entries} entries: put the new module under its subject");
 }
 
 #[test]

@@ -77,7 +77,8 @@ impl Database for Store {
     }
 
     fn clear(&mut self) -> DatabaseResult<()> {
-        (self.changes, self.is_cleared) = (BTreeMap::new(), true);
+        self.changes = BTreeMap::new();
+        self.is_cleared = true;
         Ok(())
     }
 

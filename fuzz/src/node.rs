@@ -67,8 +67,12 @@ impl World {
         let cluster = Cluster::new(NODES, limits, ());
         let mut world =
             World { draws, cluster, starts: BTreeMap::new(), lies, sessions: Vec::new(), answered: 0 };
-        (1..=NODES).for_each(|node| world.boot(node, Seed::new(node - 1)).expect("an empty disk is sound"));
-        (1..=NODES).for_each(|node| world.link_all(node));
+        for node in 1..=NODES {
+            world.boot(node, Seed::new(node - 1)).expect("an empty disk is sound");
+        }
+        for node in 1..=NODES {
+            world.link_all(node);
+        }
         // Random steps would need most of a tape to elect a leader.
         if !world.draws.chance(1, 4) {
             world.cluster.pass(WARM_UP);
@@ -169,7 +173,9 @@ impl World {
     }
 
     fn link_all(&mut self, node: u64) {
-        (1..=NODES).filter(|other| *other != node).for_each(|other| self.give(node, link_to(other)));
+        for other in (1..=NODES).filter(|other| *other != node) {
+            self.give(node, link_to(other));
+        }
     }
 
     /// Sends a request of a client or an operator to a node.
@@ -253,7 +259,9 @@ impl World {
 
     /// Checks the last step of a node. A node that has halted is restarted.
     fn check(&mut self, node: u64) {
-        core::mem::take(&mut self.cluster.replies).iter().for_each(|(_, reply)| self.hear(reply));
+        for (_, reply) in core::mem::take(&mut self.cluster.replies).iter() {
+            self.hear(reply);
+        }
         for (_, event) in self.cluster.events.drain(..) {
             assert!(
                 self.lies || !matches!(event, Event::Alarm { .. }),

@@ -143,7 +143,8 @@ impl World {
         let Some(persist) = slot.writes.pop_front() else { return };
         let number = persist.number;
         if let Some(snapshot) = persist.snapshot {
-            (slot.disk.snapshot, slot.disk.entries) = (snapshot, Vec::new());
+            slot.disk.snapshot = snapshot;
+            slot.disk.entries = Vec::new();
         }
         if let Some(first) = persist.entries.first() {
             slot.disk.entries.retain(|entry| entry.at.index < first.at.index);

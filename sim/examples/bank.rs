@@ -71,7 +71,8 @@ impl StateMachine for Bank {
         let [first, second, third, fourth, created] = balances[..] else {
             return Err(RestoreError("not four accounts".to_owned()));
         };
-        (self.accounts, self.created) = ([first, second, third, fourth], created);
+        self.accounts = [first, second, third, fourth];
+        self.created = created;
         Ok(())
     }
 }

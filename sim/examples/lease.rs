@@ -50,7 +50,8 @@ impl Machine for Node {
                 ]);
             }
             Event::Ask(to, process, asked) if now >= self.until || self.granted_to == Some(to) => {
-                (self.granted_to, self.until) = (Some(to), now + self.wait);
+                self.granted_to = Some(to);
+                self.until = now + self.wait;
                 self.actions.push_back(Action::Send { to, input: Event::Granted(process, asked) });
             }
             Event::Ask(..) => self.actions.push_back(Action::Mark("the lease was refused")),

@@ -96,7 +96,9 @@ impl Protocol for TwoPhaseCommit {
         let mut node = Node { id: start.node, nodes: start.nodes, has_bug: self.has_bug, ..Node::default() };
         let known: BTreeMap<_, _> = start.records.iter().copied().collect();
         node.decided = known.iter().filter_map(|(id, decision)| decision.map(|_| *id)).collect();
-        known.keys().for_each(|id| node.decide(*id, false));
+        for id in known.keys() {
+            node.decide(*id, false);
+        }
         node
     }
 

@@ -121,7 +121,9 @@ mod lowered {
     impl FromIterator<(Knob, NonZeroU16)> for Knobs {
         fn from_iter<I: IntoIterator<Item = (Knob, NonZeroU16)>>(values: I) -> Knobs {
             let mut knobs = Knobs::default();
-            knobs.0.iter_mut().zip(values).for_each(|(place, value)| *place = Some(value));
+            for (place, value) in knobs.0.iter_mut().zip(values) {
+                *place = Some(value);
+            }
             knobs
         }
     }

@@ -114,10 +114,12 @@ impl Stream {
     pub fn fill(&mut self, bytes: &mut [u8]) {
         match &mut self.tape {
             None => self.seeded.fill_bytes(bytes),
-            Some(_) => bytes.chunks_mut(8).for_each(|chunk| {
-                let drawn = self.draw().to_le_bytes();
-                chunk.copy_from_slice(&drawn[..chunk.len()]);
-            }),
+            Some(_) => {
+                for chunk in bytes.chunks_mut(8) {
+                    let drawn = self.draw().to_le_bytes();
+                    chunk.copy_from_slice(&drawn[..chunk.len()]);
+                }
+            }
         }
     }
 

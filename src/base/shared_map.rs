@@ -299,7 +299,8 @@ mod tests {
             assert_eq!(shared.get(&key), plain.get(&key));
             assert_eq!((shared.len(), shared.is_empty()), (plain.len(), plain.is_empty()));
             if let (Some(value), Some(same)) = (shared.get_mut(&step), plain.get_mut(&step)) {
-                (*value, *same) = (0, 0);
+                *value = 0;
+                *same = 0;
             }
             if step % 1000 == 0 {
                 copies.push((shared.clone(), plain.clone()));

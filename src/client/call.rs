@@ -182,9 +182,11 @@ impl Call {
         if now >= self.until || self.would_be_cut_short(now) {
             return Err(self.give_up());
         }
-        (self.began, self.sent) = (self.began.or(Some(now)), now);
+        self.began = self.began.or(Some(now));
+        self.sent = now;
         let own = if self.may_stay { nodes.own(now) } else { None };
-        (self.may_stay, self.has_stayed) = (false, own.is_some());
+        self.may_stay = false;
+        self.has_stayed = own.is_some();
         own.or_else(|| nodes.choose(now)).ok_or_else(|| self.give_up())
     }
 
@@ -262,7 +264,7 @@ impl Call {
         {
             return Next::Done(Err(ClientError::AnswerTooLarge { length, limit }));
         }
-        let goes_on = self.attempts.failed(format!("{address}: {rejection}"), false);
+        let continues = self.attempts.failed(format!("{address}: {rejection}"), false);
         let can_succeed = if self.has_stayed {
             // What this node says does not concern the one that the client prefers among the others.
             nodes.leave_own(now);
@@ -270,7 +272,7 @@ impl Call {
         } else {
             nodes.follow(now, &rejection, address, self.is_proposal)
         };
-        if !can_succeed || !goes_on {
+        if !can_succeed || !continues {
             // Another node may have carried out an earlier attempt, although this one rejects the request.
             let is_unknown = self.may_have_happened() && !self.is_read;
             return Next::Done(Err(if is_unknown { self.give_up() } else { rejection.into() }));

@@ -304,7 +304,8 @@ impl ClientMachine {
                         open.numbers.end(last);
                         open.waiting.push_front(id);
                         self.freed.insert(*session);
-                        (*number, *is_again) = (None, true);
+                        *number = None;
+                        *is_again = true;
                         let until = pending.call.until();
                         self.set_timer(id, until);
                     }
@@ -449,7 +450,9 @@ mod tests {
     #[test]
     fn session_commands_are_pipelined() {
         let mut client = client();
-        [1, 2, 3].into_iter().for_each(|id| execute(&mut client, id, "a"));
+        for id in [1, 2, 3] {
+            execute(&mut client, id, "a");
+        }
         let ticket = |number, oldest| Ticket { session: SESSION, number, oldest };
         assert_eq!(sent(&mut client), [(1, ticket(1, 1)), (2, ticket(2, 1)), (3, ticket(3, 1))]);
         answer(&mut client, 1, 1, done());

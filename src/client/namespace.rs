@@ -68,7 +68,9 @@ impl Namespace {
     /// Removes the prefix from the keys of a page.
     #[must_use]
     pub fn page(&self, mut page: Page) -> Page {
-        page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next).for_each(|key| self.bare(key));
+        for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
+            self.bare(key);
+        }
         page
     }
 
@@ -77,11 +79,9 @@ impl Namespace {
     pub fn transacted(&self, mut done: Transacted) -> Transacted {
         for outcome in &mut done.outcomes {
             if let Outcome::Scanned(page) = outcome {
-                page.entries
-                    .iter_mut()
-                    .map(|(key, _)| key)
-                    .chain(&mut page.next)
-                    .for_each(|key| self.bare(key));
+                for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
+                    self.bare(key);
+                }
             }
         }
         done
@@ -90,7 +90,9 @@ impl Namespace {
     /// Removes the prefix from the keys of changes.
     #[must_use]
     pub fn changes(&self, mut changes: Changes) -> Changes {
-        changes.changes.iter_mut().for_each(|change| self.bare(&mut change.key));
+        for change in &mut changes.changes {
+            self.bare(&mut change.key);
+        }
         changes
     }
 }

@@ -98,7 +98,8 @@ impl PartitionCall {
             let is_unknown = self.attempts.may_have_happened;
             return Err(if is_unknown { Unanswered::Unknown(reason) } else { Unanswered::TooLate(reason) });
         }
-        (self.least, self.began) = (LEAST, now);
+        self.least = LEAST;
+        self.began = now;
         Ok(left.min(ATTEMPT + self.waits))
     }
 
@@ -164,8 +165,8 @@ impl PartitionCall {
         if may_have_happened && !self.attempts.may_have_happened {
             self.until = self.until.min(self.began + self.repeats_for);
         }
-        let goes_on = self.attempts.failed(super::call::reason_at(address, &why), may_have_happened);
-        (!goes_on).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
+        let continues = self.attempts.failed(super::call::reason_at(address, &why), may_have_happened);
+        (!continues).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
     }
 
     /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried

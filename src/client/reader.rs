@@ -185,7 +185,7 @@ impl Reader {
         answer: Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
         let (mut next, cluster) = (self.clone(), self.position.as_ref().and_then(RecordPosition::cluster));
-        let step = match (next.advance((cluster, partition), epoch, &answer), &answer, self.offset()) {
+        let step = match (next.advance(cluster, partition, epoch, &answer), &answer, self.offset()) {
             (ReaderStep::Records(_), Ok(Answer::Consumed { batches, .. }), Some(from)) => {
                 match Consumed::decode(batches, from) {
                     Ok(records) => ReaderStep::Records(records),
@@ -202,7 +202,8 @@ impl Reader {
     /// [`ReaderStep::Records`], which is empty, the position is at the end of the answer.
     pub(crate) fn advance(
         &mut self,
-        (cluster, partition): (Option<ClusterId>, PartitionId),
+        cluster: Option<ClusterId>,
+        partition: PartitionId,
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
@@ -299,8 +300,11 @@ impl Reader {
         if position.is_bare() {
             position = RecordPosition::begin(position.partition(), position.offset(), epoch);
         }
-        batches.iter().for_each(|batch| position.advance(batch.epoch, batch.end()));
-        (self.position, self.check) = (Some(position), Check::Checked(epoch));
+        for batch in batches.iter() {
+            position.advance(batch.epoch, batch.end());
+        }
+        self.position = Some(position);
+        self.check = Check::Checked(epoch);
         self.start = self.start.filter(|_| !has_records);
         if is_probe && !has_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
@@ -315,7 +319,8 @@ impl Reader {
             return ReaderStep::Stopped(Discontinuity::Deleted { had, start }, Reader::resume(next));
         }
         // Nothing is left to compare, and no record that exists is skipped.
-        (self.position, self.check) = (Some(next), Check::Checked(epoch));
+        self.position = Some(next);
+        self.check = Check::Checked(epoch);
         ReaderStep::Again
     }
 

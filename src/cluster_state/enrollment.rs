@@ -325,7 +325,8 @@ impl Enrollment {
             }
             Change::Revoke(id) => {
                 for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
-                    (token.is_revoked, token.expires) = (true, now);
+                    token.is_revoked = true;
+                    token.expires = now;
                     self.admissions
                         .retain(|_, open| open.newcomer.token != *key || open.certificate.is_some());
                 }
@@ -345,7 +346,8 @@ impl Enrollment {
             Change::Tick => {}
             Change::Amend(node, newcomer) => {
                 let amend = |open: &mut Admission| {
-                    (open.newcomer, open.expires) = (newcomer, now.saturating_add(DAY))
+                    open.newcomer = newcomer;
+                    open.expires = now.saturating_add(DAY);
                 };
                 self.admissions.entry(node).and_modify(amend);
             }

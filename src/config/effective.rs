@@ -61,11 +61,19 @@ impl Settings {
         let mut lines = Lines::default();
         lines.section("cluster", |lines| {
             lines.line("node_id", &self.node_id);
-            self.name.iter().for_each(|name| lines.quoted("name", name.as_str()));
+            if let Some(name) = &self.name {
+                lines.quoted("name", name.as_str());
+            }
             lines.quoted("bind_address", &self.bind_address.to_string());
-            self.advertise_address.iter().for_each(|name| lines.quoted("advertise_address", name.as_str()));
-            self.data_dir.iter().for_each(|path| lines.quoted("data_dir", &path.to_string_lossy()));
-            self.rack.iter().for_each(|rack| lines.quoted("rack", rack));
+            if let Some(name) = &self.advertise_address {
+                lines.quoted("advertise_address", name.as_str());
+            }
+            if let Some(path) = &self.data_dir {
+                lines.quoted("data_dir", &path.to_string_lossy());
+            }
+            if let Some(rack) = &self.rack {
+                lines.quoted("rack", rack);
+            }
             if let Some(tls) = &self.tls {
                 lines.section("tls", |lines| {
                     for (key, path) in [("ca", &tls.ca), ("cert", &tls.cert), ("key", &tls.key)] {
@@ -73,19 +81,25 @@ impl Settings {
                     }
                 });
             }
-            self.metrics_address.iter().for_each(|at| lines.quoted("metrics_address", &at.to_string()));
+            if let Some(at) = &self.metrics_address {
+                lines.quoted("metrics_address", &at.to_string());
+            }
             // Without partitions, the keys below spell out every share of the budget.
             let memory =
                 self.partitioning.as_ref().and_then(|given| MemoryBudget::of_replicas(&given.node.replicas));
-            memory.iter().for_each(|memory| lines.line("memory_bytes", &memory.bytes()));
+            if let Some(memory) = &memory {
+                lines.line("memory_bytes", &memory.bytes());
+            }
             lines.section("raft", |lines| self.write_raft(lines));
-            self.gossip
-                .iter()
-                .for_each(|gossip| lines.section("gossip", |lines| write_gossip(gossip, lines)));
+            if let Some(gossip) = &self.gossip {
+                lines.section("gossip", |lines| write_gossip(gossip, lines));
+            }
             if let Some(partitioning) = &self.partitioning {
                 lines.section("partitioning", |lines| {
                     write_partitioning(partitioning, lines);
-                    scrub_rate.iter().for_each(|rate| lines.line("scrub_bytes_per_s", rate));
+                    if let Some(rate) = &scrub_rate {
+                        lines.line("scrub_bytes_per_s", rate);
+                    }
                 });
             }
             lines.section("limits", |lines| {
@@ -128,7 +142,9 @@ fn write_partitioning(partitioning: &PartitioningSettings, lines: &mut Lines) {
     let (settings, replicas) = (&partitioning.node.settings, &partitioning.node.replicas);
     lines.line("virtual_nodes", &partitioning.virtual_nodes);
     lines.line("replication_factor", &partitioning.replication_factor);
-    partitioning.min_in_sync.iter().for_each(|least| lines.line("min_in_sync", least));
+    if let Some(least) = &partitioning.min_in_sync {
+        lines.line("min_in_sync", least);
+    }
     lines.line("weight", &partitioning.node.weight);
     lines.millis("fence_delay_ms", settings.fence_delay);
     lines.millis("silence_max_ms", settings.silence_max);

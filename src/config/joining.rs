@@ -370,7 +370,8 @@ impl NodeFolder {
                 changes.extend(template::identity(
                     &settings,
                     &self.tls(),
-                    (welcome.node, &config.address),
+                    welcome.node,
+                    &config.address,
                     &peers,
                     options,
                 ));

@@ -144,7 +144,8 @@ impl NodeFolder {
             changes.extend(template::identity(
                 settings,
                 &TlsPaths { ca, cert, key },
-                (node, &address),
+                node,
+                &address,
                 &[],
                 &options.node,
             ));

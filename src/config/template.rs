@@ -168,7 +168,8 @@ pub(super) fn placement(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
 pub(super) fn identity(
     earlier: &Settings,
     tls: &TlsPaths,
-    (node, address): (NodeId, &PeerName),
+    node: NodeId,
+    address: &PeerName,
     peers: &[PeerName],
     options: &NodeOptions,
 ) -> Vec<Setting> {

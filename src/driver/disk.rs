@@ -110,7 +110,7 @@ pub trait Disk {
 /// Inside [`run_dedicated`](super::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
     /// `None` once closed.
-    orders: Option<StorageThread>,
+    thread: Option<StorageThread>,
     /// Channel to the thread that saves snapshots, if there is a separate one.
     saves: Option<mpsc::UnboundedSender<Snapshot>>,
     /// Closes when that thread has ended.
@@ -138,9 +138,9 @@ impl ThreadDisk {
         let (outbox, results) = mpsc::unbounded_channel();
         let saver = storage.detach_saver().map(|saver| start_saver(saver, outbox.clone())).transpose()?;
         let (saves, saver_gone) = saver.unzip();
-        let (orders, gone) = StorageThread::start(Box::new(storage), outbox.clone())?;
+        let (thread, gone) = StorageThread::start(Box::new(storage), outbox.clone())?;
         Ok(ThreadDisk {
-            orders: Some(orders),
+            thread: Some(thread),
             saves,
             saver_gone,
             outbox,
@@ -163,10 +163,10 @@ impl ThreadDisk {
         Ok(())
     }
 
-    fn order(&self, order: StorageCommand) {
+    fn send(&self, command: StorageCommand) {
         // If the thread has ended, `completed` reports it.
-        if let Some(orders) = &self.orders {
-            orders.order(order);
+        if let Some(thread) = &self.thread {
+            thread.send(command);
         }
     }
 }
@@ -201,18 +201,18 @@ fn lost(reason: &str) -> Completion {
 impl Disk for ThreadDisk {
     fn submit(&mut self, batch: WriteBatch) {
         self.in_flight = Some(batch.id);
-        self.order(StorageCommand::Write(batch));
+        self.send(StorageCommand::Write(batch));
     }
 
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.in_flight = Some(batch.id);
-        if let Some(orders) = &self.orders {
-            orders.write_here_if_fast(batch);
+        if let Some(thread) = &self.thread {
+            thread.write_here_if_fast(batch);
         }
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        self.order(StorageCommand::Read(id, read));
+        self.send(StorageCommand::Read(id, read));
     }
 
     fn save(&mut self, snapshot: Snapshot) {
@@ -222,7 +222,7 @@ impl Disk for ThreadDisk {
                     let _ = self.outbox.send(lost("it has ended"));
                 }
             }
-            None => self.order(StorageCommand::Save(snapshot)),
+            None => self.send(StorageCommand::Save(snapshot)),
         }
     }
 
@@ -251,7 +251,7 @@ impl Disk for ThreadDisk {
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
         let (outbox, result) = oneshot::channel();
-        self.order(StorageCommand::Upkeep(task, outbox));
+        self.send(StorageCommand::Upkeep(task, outbox));
         Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
     }
 
@@ -260,13 +260,13 @@ impl Disk for ThreadDisk {
         if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
             let (result, room) = oneshot::channel();
             self.room = Some(room);
-            self.order(StorageCommand::CheckRoom(result));
+            self.send(StorageCommand::CheckRoom(result));
         }
         last == Some(Ok(true))
     }
 
     fn verify_at_next_start(&mut self) {
-        self.order(StorageCommand::VerifyAtNextStart);
+        self.send(StorageCommand::VerifyAtNextStart);
     }
 
     async fn completed(&mut self) -> Completion {
@@ -291,7 +291,8 @@ impl Disk for ThreadDisk {
     }
 
     async fn close(&mut self) {
-        (self.orders, self.saves) = (None, None);
+        self.thread = None;
+        self.saves = None;
         if !self.is_gone {
             let _ = (&mut self.gone).await;
             self.is_gone = true;

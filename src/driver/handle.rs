@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::ReplyTo;
-use super::audit::{Audit, Source};
+use super::audit::{AuditLog, Source};
 use crate::application::access::Sender;
 use crate::base::primitives::lock;
 use crate::node::{Caller, Input, Rejection, Reply, Request};
@@ -44,7 +44,7 @@ pub struct Handle {
     callers: Arc<Semaphore>,
     /// The last sender that was announced in the inbox.
     announced: Arc<Mutex<Option<Sender>>>,
-    audit: Arc<Audit>,
+    audit: Arc<AuditLog>,
 }
 
 /// Creates the queue to a node's task.
@@ -105,7 +105,9 @@ impl Handle {
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
-        self.send(source, request, reply_to).await.into_iter().for_each(reject);
+        if let Some(refused) = self.send(source, request, reply_to).await {
+            reject(refused);
+        }
     }
 
     /// Queues a request, and announces its sender if that is not the last one. Returns it if the node has stopped.

@@ -6,7 +6,7 @@
 
 use core::ops::Range;
 
-use super::audit::Audit;
+use super::audit::AuditLog;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::node::{Event, Node, NotReady};
@@ -14,7 +14,7 @@ use crate::partition::metadata::{Delta, Metadata};
 use crate::swim;
 
 /// Logs an event of `node`.
-pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audit) {
+pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &AuditLog) {
     let term = node.standing().map(|standing| standing.term.value());
     let _inside = tracing::error_span!("raft", term).entered();
     match event {
@@ -73,7 +73,9 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
         Event::Metadata { deltas, .. } => {
-            deltas.iter().for_each(|delta| self::delta(*delta, node.metadata()))
+            for delta in deltas.iter() {
+                self::delta(*delta, node.metadata());
+            }
         }
         Event::Formed { .. }
         | Event::Standing(_)

@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant as TokioInstant;
 
-use self::audit::Audit;
+use self::audit::AuditLog;
 use self::demand::Demand;
 use self::handle::reject;
 use self::timer::Timer;
@@ -194,19 +194,29 @@ impl<S, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
 /// Calls the observer if there is one.
 impl<S, A: Observer<S>> Observer<S> for Option<A> {
     fn input(&mut self, now: Instant, input: &Input) {
-        self.iter_mut().for_each(|watching| watching.input(now, input));
+        if let Some(observer) = self {
+            observer.input(now, input);
+        }
     }
     fn timeout(&mut self, now: Instant) {
-        self.iter_mut().for_each(|watching| watching.timeout(now));
+        if let Some(observer) = self {
+            observer.timeout(now);
+        }
     }
     fn output(&mut self, now: Instant, output: &Output) {
-        self.iter_mut().for_each(|watching| watching.output(now, output));
+        if let Some(observer) = self {
+            observer.output(now, output);
+        }
     }
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        self.iter_mut().for_each(|watching| watching.settled(now, node));
+        if let Some(observer) = self {
+            observer.settled(now, node);
+        }
     }
     fn panicked(&mut self, now: Instant, text: &str, node: &Node<S>) {
-        self.iter_mut().for_each(|watching| watching.panicked(now, text, node));
+        if let Some(observer) = self {
+            observer.panicked(now, text, node);
+        }
     }
 }
 
@@ -275,7 +285,7 @@ pub struct Driver<S, C, T, D, O> {
     jobs: Vec<PendingInput>,
     /// Revision of the policy that the transport has.
     policy: Option<u64>,
-    audit: Audit,
+    audit: AuditLog,
     demand: Demand,
 }
 
@@ -311,7 +321,7 @@ where
             held_queries,
             jobs: Vec::new(),
             policy: None,
-            audit: Audit::default(),
+            audit: AuditLog::default(),
             demand: Demand::default(),
         };
         driver.pass_on_policy();
@@ -417,7 +427,8 @@ where
         let mut inputs = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
         for _ in 0..INPUTS_PER_DRAIN {
             if next.is_none() && inputs > 0 {
-                (next, inputs) = (self.inputs.try_recv().ok(), inputs - 1);
+                next = self.inputs.try_recv().ok();
+                inputs -= 1;
             }
             let Some(inbound) = next.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             match inbound {
@@ -472,7 +483,7 @@ where
         }
         let (now, observer) = (self.clock.now(), &mut self.observer);
         catch_panic(|| observer.settled(now, node))?;
-        if let Some(job) = catch_panic(|| node.take_order())? {
+        if let Some(job) = catch_panic(|| node.take_task_job())? {
             self.jobs.push(self.disk.run(job));
         }
         match self.node.halted() {
@@ -524,9 +535,9 @@ where
                 Output::Send { to, message } => {
                     // Followers request records again, and a full queue for records does not mean that the peer is
                     // unreachable.
-                    let tells = message.lane() != Lane::Records;
+                    let is_reported = message.lane() != Lane::Records;
                     let dropped = self.transport.send(&to, message).is_err();
-                    if let (Peer::Node(node), true) = (to, dropped && tells) {
+                    if let (Peer::Node(node), true) = (to, dropped && is_reported) {
                         undelivered.push(node);
                     }
                 }
@@ -584,5 +595,5 @@ fn into_input(done: Completion) -> Input {
 
 /// Calls into the node, and turns a panic into an error.
 fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DriverError> {
-    crate::application::state_machine::catch_panic(work).map_err(DriverError::Panicked)
+    crate::application::state_machine::catch_panic(work).map_err(|panic| DriverError::Panicked(panic.message))
 }

@@ -37,8 +37,11 @@ impl Pool {
         }
         drop(queue);
         let shared = Arc::clone(&self.0);
-        let work =
-            move || core::iter::once(job).chain(core::iter::from_fn(|| next(&shared))).for_each(|job| job());
+        let work = move || {
+            for job in core::iter::once(job).chain(core::iter::from_fn(|| next(&shared))) {
+                job();
+            }
+        };
         std::thread::Builder::new().name("rivven job".to_owned()).spawn(work).map(drop)
     }
 }

@@ -146,7 +146,8 @@ impl Recorder {
 
     fn note_alarm(&mut self, now: Instant, what: String) {
         if self.alarmed_at.is_none_or(|last| now.saturating_since(last) >= ALARM_INTERVAL) {
-            (self.alarm, self.alarmed_at) = (Some(what), Some(now));
+            self.alarm = Some(what);
+            self.alarmed_at = Some(now);
         }
     }
 

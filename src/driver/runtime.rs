@@ -118,7 +118,9 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
     // The remaining tasks may be blocked in a DNS lookup.
-    Arc::into_inner(runtime).into_iter().for_each(Runtime::shutdown_background);
+    if let Some(runtime) = Arc::into_inner(runtime) {
+        runtime.shutdown_background();
+    }
     match ended.try_recv() {
         Ok(Err(error)) if error.is_panic() => panic::resume_unwind(error.into_panic()),
         Ok(_) | Err(_) => Ok(()),
@@ -150,7 +152,9 @@ impl Threads {
         let mut report: Option<Report> = None;
         loop {
             let work = runtime.block_on(poll_fn(|context| {
-                report.take().into_iter().for_each(|report| report());
+                if let Some(report) = report.take() {
+                    report();
+                }
                 let mut state = lock(&self.state);
                 if state.is_finished {
                     return Poll::Ready(None);
@@ -170,7 +174,9 @@ impl Threads {
             report = Some(work());
             let mut state = lock(&self.state);
             state.is_away = false;
-            state.standby.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = state.standby.take() {
+                waker.wake();
+            }
         }
     }
 
@@ -206,7 +212,9 @@ impl Threads {
     fn finish(&self) {
         let mut state = lock(&self.state);
         state.is_finished = true;
-        state.standby.take().into_iter().chain(state.primary.take()).for_each(Waker::wake);
+        for waker in state.standby.take().into_iter().chain(state.primary.take()) {
+            waker.wake();
+        }
         self.has_changed.notify_one();
     }
 }

@@ -105,7 +105,7 @@ impl Disguise for Hashes {
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
         Cover::Long(match ClusterState::restore(bytes) {
-            Ok((ledger, state)) => ledger.snapshot(&self.fill(state)),
+            Ok((cluster_state, state)) => cluster_state.snapshot(&self.fill(state)),
             Err(_) => self.fill(bytes),
         })
     }

@@ -83,7 +83,7 @@ impl StateMachine for StandIn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::application::state_machine::catch_panic;
+    use crate::application::state_machine::{CallError, catch_panic};
     use crate::node::Said;
 
     #[test]
@@ -91,6 +91,6 @@ mod tests {
         let said = [Said::Restored(Err("out of bounds".to_owned())), Said::Answer("next".into())];
         let stand_in = StandIn::of(&said.map(Step::Said));
         let query = || catch_panic(|| stand_in.query(b""));
-        assert_eq!([query(), query()], [Err("out of bounds".to_owned()), Ok("next".into())]);
+        assert_eq!([query(), query()], [Err(CallError::new("out of bounds")), Ok("next".into())]);
     }
 }

@@ -48,7 +48,7 @@
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
 //! | `background` | Jobs that the driver runs on another thread |
 //! | `executor` | Running the state machine on another thread |
-//! | `fetch` | Upkeep and transfer of a state on disk |
+//! | `state_transfer` | Upkeep and transfer of a state on disk |
 //! | `export` | Exporting the state for a backup |
 //! | `features` | Feature levels for rolling upgrades |
 //! | `lease_timer` | Expiring sessions and firing timers in an idle cluster |
@@ -88,7 +88,7 @@ use self::context::Context;
 use self::context::work::Work;
 use self::executor::host::Host;
 use self::parts::state::State;
-use self::protocol::{Inbound, LocalInput};
+use self::protocol::{Incoming, LocalInput};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::BootId;
 use crate::base::machine::Machine;
@@ -238,12 +238,13 @@ impl<S: StateMachine> Node<S> {
         }
         let formation = start_formation(&config, durable.standing, seed, now);
         let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
-        let replica = state_machine.stored().map(|stored| stored.replica().clone());
+        let database = state_machine.stored().map(|stored| stored.handle().clone());
         if formation.is_founding() && !config.peers.is_empty() {
-            state.programs.note_initial_state(&state_machine)?;
+            state.binary_versions.note_initial_state(&state_machine)?;
         }
         let mut cx = Context::start(config, seed, boot, formation, now);
-        (cx.is_on_disk, cx.jobs.replica) = (replica.is_some(), replica);
+        cx.is_on_disk = database.is_some();
+        cx.jobs.database = database;
         cx.applied_bytes = durable.logs.room().awaiting_snapshot;
         let mut node = Node { cx, state, host: Host::new(state_machine), halted: None };
         if is_damaged {
@@ -255,14 +256,20 @@ impl<S: StateMachine> Node<S> {
             // A cluster that has never had a leader is still new.
             node.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(now);
             let found = Recovered { snapshot, hard_state, entries };
-            let found =
-                recovery::complete(&mut node.cx, node.host.get_mut(), &node.state.programs.own, found)?;
+            let found = recovery::complete(
+                &mut node.cx,
+                node.host.get_mut(),
+                &node.state.binary_versions.own,
+                found,
+            )?;
             node.resume(found.snapshot.clone())?;
             if let Some(outdated) = upgrades::features::outdated(&node.cx) {
                 return Err(outdated.into());
             }
             node.start_raft(found)?;
-            node.cx.raft.iter_mut().for_each(Raft::keep_earlier_promises);
+            if let Some(raft) = &mut node.cx.raft {
+                raft.keep_earlier_promises();
+            }
         }
         node.check_database(is_alone)?;
         node.read_first_deadline()?;
@@ -299,7 +306,9 @@ impl<S: StateMachine> Node<S> {
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
         if self.cx.is_offloaded {
-            self.cx.raft.iter_mut().for_each(Raft::let_caller_read);
+            if let Some(raft) = &mut self.cx.raft {
+                raft.let_caller_read();
+            }
         }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
@@ -310,7 +319,7 @@ impl<S: StateMachine> Node<S> {
         self.state.each(|part| part.handle_not_leading(&mut self.cx));
         self.state.each(|part| part.handle_leader_lost(&mut self.cx));
         self.state.each(|part| part.handle_halt(&mut self.cx));
-        self.abandon_inquiries(true);
+        self.abandon_read_only_calls(true);
         self.abandon_answers();
         self.cx.event(Event::Halted { reason: reason.clone() });
         self.halted = Some(reason);
@@ -331,28 +340,28 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Handles one input.
-    fn step(&mut self, now: Instant, inbound: Inbound) {
+    fn step(&mut self, now: Instant, incoming: Incoming) {
         self.note_time(now);
-        if let Inbound::Local(input @ LocalInput::Sender(_)) = inbound {
+        if let Incoming::Local(input @ LocalInput::Sender(_)) = incoming {
             return self.handle_local(input);
         }
         if self.halted.is_some() {
-            if let Inbound::Request { id, .. } = inbound {
+            if let Incoming::Request { id, .. } = incoming {
                 self.cx.refuse_request(id, Rejection::Halted);
             }
             return;
         }
         // The driver reports an unreachable node while it carries out the outputs of a step. With new budgets for each
         // report, the step would go on until nothing is left to send.
-        if !matches!(inbound, Inbound::Local(LocalInput::Unreachable(_))) {
+        if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }
         let standing = self.cx.standing();
-        match inbound {
-            Inbound::Message { from, message } => self.handle_message(from, message),
-            Inbound::Request { id, from, request } => self.handle_request(id, from, request),
-            Inbound::Local(input) => self.handle_local(input),
-            Inbound::JobDone(result) => self.handle_job_result(result),
+        match incoming {
+            Incoming::Message { from, message } => self.handle_message(from, message),
+            Incoming::Request { id, from, request } => self.handle_request(id, from, request),
+            Incoming::Local(input) => self.handle_local(input),
+            Incoming::JobDone(result) => self.handle_job_result(result),
         }
         self.route_standing(standing);
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
@@ -367,10 +376,12 @@ impl<S: StateMachine> Node<S> {
         self.cx.formation.handle_timeout(now);
         let standing = self.cx.standing();
         let may_lead = !self.cx.lacks_state;
-        self.cx.raft.iter_mut().for_each(|raft| raft.advance_clock(now, may_lead));
+        if let Some(raft) = &mut self.cx.raft {
+            raft.advance_clock(now, may_lead);
+        }
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
-        self.abandon_inquiries(false);
+        self.abandon_read_only_calls(false);
         self.hand_over_if_stuck();
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
@@ -393,14 +404,14 @@ impl<S: StateMachine> Node<S> {
             self.answer_some();
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.is_offloaded {
-            self.give_order();
+            self.schedule_task();
         }
         self.cx.outputs.pop_front()
     }
 
     /// Takes the next background job that does not need the state machine.
     fn take_work(&mut self) -> Option<Work> {
-        self.state.control.has_helper = true;
+        self.state.control.driver_runs_jobs = true;
         let work = self.cx.jobs.background.pop_front();
         let work = work.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
         work.or_else(|| self.state.control.take_search(&self.cx))

@@ -168,7 +168,9 @@ fn requests_before_one_drain_become_one_append() {
     let accepted = Body::AppendAccepted { index: LogIndex::new(2), commit: LogIndex::new(1) };
     hear(&mut node, 2, accepted);
     settle(&mut node);
-    (1..=3).for_each(|request| propose(&mut node, request, 10));
+    for request in 1..=3 {
+        propose(&mut node, request, 10);
+    }
     assert_eq!(appends(&settle(&mut node)), 1);
 }
 
@@ -201,14 +203,18 @@ fn pending_commands_become_unknown_when_leader_steps_down() {
 #[test]
 fn commands_beyond_the_limit_are_rejected_as_busy() {
     let mut node = leader();
-    (1..=6).for_each(|request| propose(&mut node, request, 10));
+    for request in 1..=6 {
+        propose(&mut node, request, 10);
+    }
     assert_eq!(replies(settle(&mut node)), [(6, Reply::Rejected(Rejection::Busy))]);
 }
 
 #[test]
 fn large_commands_are_proposed_separately_so_overflow_does_not_reject_all() {
     let mut node = leader();
-    (1..=3).for_each(|request| propose(&mut node, request, 600 * 1024));
+    for request in 1..=3 {
+        propose(&mut node, request, 600 * 1024);
+    }
     assert_eq!(replies(settle(&mut node)), []);
     assert_eq!(node.status().stats.appended, 3);
     assert_eq!(node.status().stats.rejected, 0);
@@ -513,8 +519,10 @@ fn a_snapshot_that_cannot_be_read_changes_nothing() {
     let mut node = follower();
     let (mut parts, _) = parts();
     let Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }) = &mut parts[0] else { panic!() };
-    (*offset, *bytes) = (0, Bytes::from_static(b"\xff\xff\xff"));
-    (parcel.length, parcel.checksum) = (3, xxhash_rust::xxh3::xxh3_64(b"\xff\xff\xff"));
+    *offset = 0;
+    *bytes = Bytes::from_static(b"\xff\xff\xff");
+    parcel.length = 3;
+    parcel.checksum = xxhash_rust::xxh3::xxh3_64(b"\xff\xff\xff");
     let outputs = told_by_2(&mut node, parts[0].clone());
     let is_told = |output: &Output| matches!(output, Output::Event(Event::SnapshotUnreadable { .. }));
     assert!(outputs.iter().any(is_told), "{outputs:?}");

@@ -157,7 +157,8 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
         let length = if is_key { length.saturating_sub(1) } else { length };
         let (part, after) = rest.get(4..)?.split_at_checked(length)?;
         parts.push(part);
-        (rest, is_key) = (after, !is_key);
+        rest = after;
+        is_key = !is_key;
     }
     Some(parts)
 }

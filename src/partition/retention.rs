@@ -110,15 +110,15 @@ struct Chunk {
 impl Chunks {
     /// Appends a batch of `length` bytes that was written at `time`.
     pub fn push(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
-        self.add((first, end), length, time, time);
+        self.add(first, end, length, time, time);
     }
 
     /// Appends a batch of `length` bytes that was written just now, whatever its timestamp `time`.
     pub(crate) fn push_new(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
-        self.add((first, end), length, time, WallSeconds::UNKNOWN);
+        self.add(first, end, length, time, WallSeconds::UNKNOWN);
     }
 
-    fn add(&mut self, (first, end): (Offset, Offset), length: u32, time: WallSeconds, written: WallSeconds) {
+    fn add(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds, written: WallSeconds) {
         let contradicted_by = self.contradiction(time);
         let (bytes, began, latest) = (u64::from(length), time, written);
         let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
@@ -132,7 +132,9 @@ impl Chunks {
         };
         match self.all.back_mut().filter(joins) {
             Some(last) => {
-                (last.end, last.bytes, last.known) = (end, last.bytes + bytes, None);
+                last.end = end;
+                last.bytes += bytes;
+                last.known = None;
                 last.latest = last.latest.max(written);
             }
             None => self.all.push_back(new),
@@ -155,13 +157,15 @@ impl Chunks {
     /// Takes the times of a chunk that follows all others.
     fn note_times(&mut self, next: &Chunk) {
         if next.began != WallSeconds::UNKNOWN {
-            (self.newest, self.last) = (self.newest.max(next.began), next.began);
+            self.newest = self.newest.max(next.began);
+            self.last = next.began;
             self.oldest = Some(self.oldest.map_or(next.began, |oldest| oldest.min(next.began)));
         }
         if next.latest != WallSeconds::UNKNOWN {
             // Earlier batches were written before this one.
             for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.latest == WallSeconds::UNKNOWN) {
-                (chunk.latest, chunk.contradicted_by) = (next.latest, next.contradicted_by);
+                chunk.latest = next.latest;
+                chunk.contradicted_by = next.contradicted_by;
             }
         }
     }
@@ -181,7 +185,8 @@ impl Chunks {
         }
         self.bytes += later.bytes;
         if later.newest != WallSeconds::default() {
-            (self.newest, self.last) = (self.newest.max(later.newest), later.last);
+            self.newest = self.newest.max(later.newest);
+            self.last = later.last;
         }
     }
 

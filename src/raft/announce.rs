@@ -62,7 +62,10 @@ impl Announcement {
         for to in uninformed {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
-            (message.from, message.to, message.term, message.commit) = (raft.id, to, raft.term, commit);
+            message.from = raft.id;
+            message.to = to;
+            message.term = raft.term;
+            message.commit = commit;
             raft.msgs.push(message);
         }
     }

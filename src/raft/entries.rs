@@ -116,7 +116,8 @@ impl Entries {
             let is_whole = length == chunk.entries.len() && length <= start - first && chunk.bytes <= left;
             let (taken, bytes) = if is_whole { (length, chunk.bytes) } else { (1, length_of(entry)) };
             let Some(rest) = left.checked_sub(bytes) else { break };
-            (start, left) = (start - taken, rest);
+            start -= taken;
+            left = rest;
         }
         let fitting = end - start;
         // A copy of this list may have other chunks, and must count as much work.
@@ -164,7 +165,8 @@ impl Entries {
         let first = Arc::make_mut(first);
         for entry in first.entries.iter_mut().take(self.forgotten) {
             let length = length_of(entry);
-            (entry.data, entry.context) = (Bytes::new(), Bytes::new());
+            entry.data = Bytes::new();
+            entry.context = Bytes::new();
             first.bytes -= length - length_of(entry);
             self.bytes -= length - length_of(entry);
         }
@@ -174,7 +176,8 @@ impl Entries {
     pub(super) fn truncate(&mut self, length: usize) {
         if length == 0 {
             self.waste.extend(self.chunks.drain(..));
-            (self.forgotten, self.bytes) = (0, 0);
+            self.forgotten = 0;
+            self.bytes = 0;
             return;
         }
         if length >= self.len() {
@@ -219,7 +222,9 @@ impl Entries {
 impl FromIterator<eraftpb::Entry> for Entries {
     fn from_iter<I: IntoIterator<Item = eraftpb::Entry>>(all: I) -> Entries {
         let mut entries = Entries::default();
-        all.into_iter().for_each(|entry| entries.push(entry));
+        for entry in all {
+            entries.push(entry);
+        }
         entries
     }
 }
@@ -277,7 +282,9 @@ mod tests {
         entries.push(eraftpb::Entry::default());
         assert_eq!((entries.chunks[1].entries.as_ptr(), entries.waste.len()), (memory, 2));
         assert_eq!(entries.len(), CHUNK + 1);
-        (0..REUSE_STEPS).for_each(|_| entries.free_some());
+        for _ in 0..REUSE_STEPS {
+            entries.free_some();
+        }
         assert!(entries.waste.is_empty());
     }
 

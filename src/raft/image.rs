@@ -181,11 +181,14 @@ impl Image {
     pub fn restore(self, timing: &Timing, flow: Flow) -> Raft {
         let mut raw = self.bare(timing, flow);
         let log = &mut raw.raft.raft_log;
-        (log.store, log.committed, log.persisted) =
-            (self.log.clone(), self.indexes.commit.value(), self.counters.persisted);
+        log.store = self.log.clone();
+        log.committed = self.indexes.commit.value();
+        log.persisted = self.counters.persisted;
         log.applied = self.indexes.applied.value();
         let after = log.store.last() + 1;
-        (log.unstable.entries, log.unstable.entries_size, log.unstable.offset) = (Vec::new(), 0, after);
+        log.unstable.entries = Vec::new();
+        log.unstable.entries_size = 0;
+        log.unstable.offset = after;
         self.set_standing(&mut raw);
         self.hand_out_again(&mut raw, after);
         self.set_counters(&mut raw);
@@ -255,7 +258,8 @@ impl Image {
             if let Some(Position { index, term }) = last {
                 let entry =
                     eraftpb::Entry { index: index.value(), term: term.value(), ..eraftpb::Entry::default() };
-                (unstable.entries, unstable.offset) = (vec![entry], index.value());
+                unstable.entries = vec![entry];
+                unstable.offset = index.value();
             }
             let ready = raw.ready();
             raw.advance_append_async(ready);
@@ -321,14 +325,17 @@ impl ProgressImage {
     }
 
     fn write_to(&self, progress: &mut raft::Progress, capacity: usize) {
-        (progress.matched, progress.next_idx) = (self.matched, self.next);
+        progress.matched = self.matched;
+        progress.next_idx = self.next;
         progress.state = match self.state {
             SendingState::Probe => ProgressState::Probe,
             SendingState::Replicate => ProgressState::Replicate,
             SendingState::Snapshot => ProgressState::Snapshot,
         };
-        (progress.paused, progress.pending_snapshot) = (self.paused, self.pending_snapshot);
-        (progress.recent_active, progress.committed_index) = (self.recent_active, self.committed);
+        progress.paused = self.paused;
+        progress.pending_snapshot = self.pending_snapshot;
+        progress.recent_active = self.recent_active;
+        progress.committed_index = self.committed;
         progress.ins = Inflights::new(capacity);
         for index in &self.in_flight {
             progress.ins.add(*index);

@@ -151,7 +151,8 @@ impl Log {
 
     /// Replaces the whole log by a snapshot.
     pub(super) fn replace(&mut self, snapshot: &Snapshot) {
-        (self.start, self.snapshot_at) = (snapshot.at, snapshot.at);
+        self.start = snapshot.at;
+        self.snapshot_at = snapshot.at;
         self.membership.clone_from(&snapshot.membership);
         self.snapshot_membership.clone_from(&snapshot.membership);
         self.entries.truncate(0);

@@ -348,7 +348,8 @@ impl Entry {
 
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = self.content.into_raft();
-        (entry.index, entry.term) = (self.at.index.value(), self.at.term.value());
+        entry.index = self.at.index.value();
+        entry.term = self.at.term.value();
         entry
     }
 }

@@ -25,7 +25,8 @@ pub(super) struct Outstanding {
 impl Outstanding {
     /// Adds the next `Ready`: its number in raft-rs, and the position of its last entry.
     pub(super) fn hand_out(&mut self, number: u64, end: Option<Position>) -> ReadyNumber {
-        (self.last, self.last_there) = (self.last + 1, number);
+        self.last += 1;
+        self.last_there = number;
         self.ends.push_back(end);
         ReadyNumber(self.last)
     }

@@ -117,7 +117,9 @@ impl Raft {
 
     /// Takes back the last entries of an [`Output::Commit`], which were not applied. The next step outputs them again.
     pub(crate) fn postpone(&mut self, entries: impl DoubleEndedIterator<Item = Entry>) {
-        entries.rev().for_each(|entry| self.committed.push_front(entry));
+        for entry in entries.rev() {
+            self.committed.push_front(entry);
+        }
     }
 
     /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_after`] when it is ready for them.

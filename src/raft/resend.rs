@@ -134,8 +134,12 @@ impl Raft {
         };
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgAppend);
-        (message.from, message.to, message.term) = (raft.id, to.value(), raft.term);
-        (message.index, message.log_term, message.commit) = (index, log_term, raft.raft_log.committed);
+        message.from = raft.id;
+        message.to = to.value();
+        message.term = raft.term;
+        message.index = index;
+        message.log_term = log_term;
+        message.commit = raft.raft_log.committed;
         raft.msgs.push(message);
         true
     }

@@ -65,7 +65,8 @@ impl Raft {
         assert_eq!(admitted, Ok(()), "the caller asks first");
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
-        (message.from, message.to) = (from.value(), self.raw.raft.id);
+        message.from = from.value();
+        message.to = self.raw.raft.id;
         message.term = term.value();
         message.set_snapshot(into_raft(&snapshot));
         self.installing = Some(snapshot);

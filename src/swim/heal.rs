@@ -66,7 +66,9 @@ impl Swim {
         }
         self.healing.next = Some(self.now + self.heal_interval());
         if self.lifecycle == Lifecycle::Isolated {
-            (0..ALONE_TRIES).for_each(|_| self.try_one());
+            for _ in 0..ALONE_TRIES {
+                self.try_one();
+            }
             return;
         }
         let n = to_u64(self.table.size());

@@ -39,7 +39,9 @@ impl Joining {
 
     /// Notes that `member` answered at `address`.
     pub(super) fn note_member(&mut self, address: SocketAddr, member: NodeId) {
-        self.seeds.iter_mut().for_each(|seed| seed.note_member(address, member));
+        for seed in &mut self.seeds {
+            seed.note_member(address, member);
+        }
     }
 }
 

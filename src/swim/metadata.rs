@@ -65,7 +65,8 @@ impl Swim {
         // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
         let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
         if let Some(held) = self.descriptions.all.get_mut(&id).filter(|held| held.hash == hash) {
-            (held.boot, held.version) = (boot, version.max(held_version));
+            held.boot = boot;
+            held.version = version.max(held_version);
         } else if hash_of(bytes) == hash && version >= held_version {
             self.descriptions.all.insert(id, Description { bytes: bytes.to_vec(), hash, boot, version });
         } else {

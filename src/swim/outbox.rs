@@ -55,7 +55,9 @@ mod tests {
         outbox.push(output(0));
         outbox.push(output(1));
         assert_eq!(outbox.pop(), Some(output(0)));
-        (2..1000).for_each(|number| outbox.push(output(number)));
+        for number in 2..1000 {
+            outbox.push(output(number));
+        }
         for number in 1..1000 {
             assert_eq!(outbox.pop(), Some(output(number)));
         }

@@ -66,7 +66,7 @@ impl LocalMember {
             metadata_version: u32::from(has_metadata),
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
-        LocalMember { record, stale_answered: None, conflict_told: None, duplicate: None }
+        LocalMember { record, stale_answered: None, conflict_reported: None, duplicate: None }
     }
 
     pub(super) fn record(&self) -> &Record {
@@ -241,8 +241,8 @@ impl Swim {
     /// Reports that two processes have this ID, at most once per period.
     pub(super) fn note_conflict(&mut self, id: NodeId) {
         self.stats.id_conflicts += 1;
-        if self.own.conflict_told.is_none_or(|last| self.now >= last + self.period()) {
-            self.own.conflict_told = Some(self.now);
+        if self.own.conflict_reported.is_none_or(|last| self.now >= last + self.period()) {
+            self.own.conflict_reported = Some(self.now);
             self.emit(Event::IdConflict(id));
         }
     }

@@ -21,7 +21,7 @@ const PER_PERIOD_MAX: u16 = 4_000;
 
 impl Default for RateLimit {
     fn default() -> RateLimit {
-        RateLimit { spent: [0; CLASSES], mismatch_told: None }
+        RateLimit { spent: [0; CLASSES], mismatch_reported: None }
     }
 }
 
@@ -68,9 +68,9 @@ impl Swim {
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
     fn note_version(&mut self, of: NodeId) -> bool {
-        let is_due = self.rate_limit.mismatch_told.is_none_or(|last| self.now >= last + self.period());
+        let is_due = self.rate_limit.mismatch_reported.is_none_or(|last| self.now >= last + self.period());
         if is_due {
-            self.rate_limit.mismatch_told = Some(self.now);
+            self.rate_limit.mismatch_reported = Some(self.now);
             self.emit(Event::VersionMismatch(of));
         }
         is_due

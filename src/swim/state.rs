@@ -22,7 +22,7 @@ use crate::base::time::Instant;
 pub(super) struct LocalMember {
     pub(super) record: Record,
     pub(super) stale_answered: Option<Instant>,
-    pub(super) conflict_told: Option<Instant>,
+    pub(super) conflict_reported: Option<Instant>,
     pub(super) duplicate: Option<DuplicateProcess>,
 }
 
@@ -262,7 +262,7 @@ pub(super) const CLASSES: usize = 32;
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct RateLimit {
     pub(super) spent: [u16; CLASSES],
-    pub(super) mismatch_told: Option<Instant>,
+    pub(super) mismatch_reported: Option<Instant>,
 }
 
 /// Part of the state that a datagram may have changed.

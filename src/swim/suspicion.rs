@@ -208,7 +208,9 @@ impl Suspicions {
     /// Changes all suspicions, and rebuilds the timer order.
     fn change_all(&mut self, change: impl Fn(&mut Suspicion)) {
         let notice = self.notice;
-        self.all.held.iter_mut().for_each(|(_, suspicion)| change(suspicion));
+        for (_, suspicion) in &mut self.all.held {
+            change(suspicion);
+        }
         self.order = self.all.held.iter().map(|(place, one)| (one.due(notice), *place)).collect();
     }
 
@@ -419,7 +421,9 @@ mod tests {
         let place = MemberIndex::OWN;
         for (confirmations, grace, expected) in [(0, 3, 8), (0, 21, 21), (2, 3, 8), (2, 9, 8)] {
             let mut suspicions = accused(Cause::Silence);
-            (2..2 + confirmations).for_each(|by| assert!(suspicions.confirm(place, node(by))));
+            for by in 2..2 + confirmations {
+                assert!(suspicions.confirm(place, node(by)));
+            }
             assert!(suspicions.hasten(place, at(grace)));
             assert!(!suspicions.hasten(place, at(grace + 9)), "only the first report leaves time");
             assert_eq!(suspicions.next_due(at(expected - 1)), Some(Due::Notify(place)));

@@ -50,7 +50,7 @@ const NEWS_MAX: usize = 64;
 /// Maximum number of accused members that wait to be notified. Further ones are not added.
 const ACCUSED_MAX: usize = 65_536;
 /// Maximum number of accused members that are notified per gossip interval.
-const TOLD_AT_ONCE: usize = 64;
+const NOTIFIED_AT_ONCE: usize = 64;
 /// Maximum number of comparisons in progress. One of them is reserved for those that this member starts on its
 /// own.
 const UNDER_WAY_MAX: usize = 3;
@@ -344,7 +344,7 @@ impl Swim {
     /// Notifies some of the accused members. This happens together with gossip.
     pub(super) fn tell_accused(&mut self) {
         let mut notified = 0;
-        while notified < TOLD_AT_ONCE {
+        while notified < NOTIFIED_AT_ONCE {
             let Some((id, epoch)) = self.syncing.accused.pop_front() else { return };
             let Some(place) = self.table.find(id) else { continue };
             let (state, held) = self.held(place);

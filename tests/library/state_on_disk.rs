@@ -50,7 +50,9 @@ impl Nodes {
             folder: TempDir::new().unwrap(),
             journal_bytes,
         };
-        (1..=count).for_each(|node| nodes.start(node, &node.to_string()).unwrap());
+        for node in 1..=count {
+            nodes.start(node, &node.to_string()).unwrap();
+        }
         nodes.cluster.pass(10 * SECOND);
         nodes
     }
@@ -119,7 +121,9 @@ impl Nodes {
 #[test]
 fn restart_fetches_nothing() {
     let mut nodes = Nodes::form(3, 0);
-    (0..25).for_each(|key| nodes.put(key, VALUE_BYTES));
+    for key in 0..25 {
+        nodes.put(key, VALUE_BYTES);
+    }
     let [follower, _] = nodes.followers();
     drop(nodes.cluster.stop(follower));
     nodes.start(follower, &follower.to_string()).unwrap();
@@ -130,10 +134,14 @@ fn restart_fetches_nothing() {
 #[test]
 fn follower_that_has_missed_compacted_entries_gets_only_those() {
     let mut nodes = Nodes::form(3, u64::MAX);
-    (0..100).for_each(|key| nodes.put(key, VALUE_BYTES));
+    for key in 0..100 {
+        nodes.put(key, VALUE_BYTES);
+    }
     let [follower, _] = nodes.followers();
     drop(nodes.cluster.stop(follower));
-    (100..120).for_each(|key| nodes.put(key, VALUE_BYTES));
+    for key in 100..120 {
+        nodes.put(key, VALUE_BYTES);
+    }
     nodes.start(follower, &follower.to_string()).unwrap();
     nodes.cluster.pass(10 * SECOND);
     assert_eq!(nodes.length_at(follower, 119), Ok(VALUE_BYTES));
@@ -144,11 +152,15 @@ fn follower_that_has_missed_compacted_entries_gets_only_those() {
 #[test]
 fn copy_ends_under_writes_and_is_not_repeated_after_a_restart_or_a_new_leader() {
     let mut nodes = Nodes::form(3, 0);
-    (0..50).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    for key in 0..50 {
+        nodes.put(key, 16 * VALUE_BYTES);
+    }
     let ([follower, other], leader) = (nodes.followers(), nodes.cluster.leader());
     drop(nodes.cluster.stop(follower));
     nodes.start(follower, "empty").unwrap();
-    (100..115).for_each(|key| nodes.put(key, 10));
+    for key in 100..115 {
+        nodes.put(key, 10);
+    }
     let before = nodes.fetched(follower).unwrap();
     assert!((5 * RATE..=16 * RATE).contains(&before), "{before} bytes in 15 s");
     assert!(matches!(nodes.cluster.nodes[&follower].health().ready, Err(NotReady::FetchingState { .. })));
@@ -157,7 +169,9 @@ fn copy_ends_under_writes_and_is_not_repeated_after_a_restart_or_a_new_leader() 
     nodes.start(follower, "empty").unwrap();
     nodes.cluster.ask(leader, Caller::Operator, Request::HandOver { to: Some(id(other)) });
     assert_eq!(nodes.cluster.leader(), other);
-    (115..160).for_each(|key| nodes.put(key, 10));
+    for key in 115..160 {
+        nodes.put(key, 10);
+    }
     assert_eq!(
         (nodes.length_at(follower, 49), nodes.length_at(follower, 159)),
         (Ok(16 * VALUE_BYTES), Ok(10))
@@ -168,7 +182,9 @@ fn copy_ends_under_writes_and_is_not_repeated_after_a_restart_or_a_new_leader() 
 #[test]
 fn node_without_its_state_votes_but_does_not_lead() {
     let mut nodes = Nodes::form(3, 0);
-    (0..25).for_each(|key| nodes.put(key, VALUE_BYTES));
+    for key in 0..25 {
+        nodes.put(key, VALUE_BYTES);
+    }
     let ([follower, other], leader) = (nodes.followers(), nodes.cluster.leader());
     drop([follower, leader].map(|node| nodes.cluster.stop(node)));
     nodes.start(follower, "empty").unwrap();
@@ -182,7 +198,9 @@ fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
     let mut nodes = Nodes::form(3, 0);
     let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
     drop(nodes.cluster.stop(fetching));
-    (0..25).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    for key in 0..25 {
+        nodes.put(key, 16 * VALUE_BYTES);
+    }
     nodes.put_and_stop_before_commit(other, 25);
     let snapshot = nodes.cluster.request(Caller::Operator, Request::snapshot());
     nodes.cluster.input(leader, snapshot);
@@ -202,7 +220,9 @@ fn majority_commits_although_the_copy_of_its_fetching_node_is_ahead_of_the_new_l
     let mut nodes = Nodes::form(3, 0);
     let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
     drop(nodes.cluster.stop(fetching));
-    (0..25).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    for key in 0..25 {
+        nodes.put(key, 16 * VALUE_BYTES);
+    }
     nodes.cluster.ask(leader, Caller::Operator, Request::snapshot());
     nodes.put_and_stop_before_commit(other, 25);
     nodes.start(fetching, &fetching.to_string()).unwrap();
@@ -223,7 +243,9 @@ fn majority_commits_although_the_copy_of_its_fetching_node_is_ahead_of_the_new_l
 #[test]
 fn newcomer_is_promoted_only_when_it_has_the_state() {
     let mut nodes = Nodes::form(1, 0);
-    (0..30).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    for key in 0..30 {
+        nodes.put(key, 16 * VALUE_BYTES);
+    }
     nodes.start(2, "2").unwrap();
     nodes.cluster.pass(15 * SECOND);
     let is_voter = |nodes: &Nodes| nodes.cluster.nodes[&1].membership().unwrap().is_voter(id(2));
@@ -235,7 +257,9 @@ fn newcomer_is_promoted_only_when_it_has_the_state() {
 #[test]
 fn empty_database_gets_the_rows_and_not_their_history() {
     let mut nodes = Nodes::form(3, u64::MAX);
-    (0..30).for_each(|_| nodes.put(1, VALUE_BYTES));
+    for _ in 0..30 {
+        nodes.put(1, VALUE_BYTES);
+    }
     let [follower, _] = nodes.followers();
     drop(nodes.cluster.stop(follower));
     nodes.start(follower, "empty").unwrap();
@@ -284,13 +308,17 @@ fn only_voter_with_a_corrupt_journal_changes_nothing() {
 #[test]
 fn journal_is_trimmed_past_a_corrupt_record() {
     let mut nodes = Nodes::form(1, u64::MAX);
-    (0..20).for_each(|key| nodes.put(key, 10));
+    for key in 0..20 {
+        nodes.put(key, 10);
+    }
     drop(nodes.cluster.stop(1));
     corrupt(&nodes, "1", false);
     nodes.journal_bytes = 0;
     nodes.start(1, "1").unwrap();
     nodes.cluster.pass(5 * SECOND);
-    (0..10).for_each(|key| nodes.put(key, 10));
+    for key in 0..10 {
+        nodes.put(key, 10);
+    }
     drop(nodes.cluster.stop(1));
     let (first, _) = store(&nodes.folder, "1").view().unwrap().journal(1).unwrap().unwrap();
     assert!(first > 20, "the journal begins with record {first}");
@@ -299,7 +327,9 @@ fn journal_is_trimmed_past_a_corrupt_record() {
 #[test]
 fn only_voter_does_not_start_without_its_state_although_it_has_a_learner() {
     let mut nodes = Nodes::form(1, 0);
-    (0..30).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    for key in 0..30 {
+        nodes.put(key, 16 * VALUE_BYTES);
+    }
     nodes.start(2, "2").unwrap();
     nodes.cluster.pass(10 * SECOND);
     drop(nodes.cluster.stop(1));

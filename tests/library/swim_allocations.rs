@@ -25,7 +25,9 @@ fn members() -> Vec<Swim> {
     let records: Vec<_> = all.iter().map(|member| *member.record()).collect();
     for member in &mut all {
         let own = member.id();
-        records.iter().filter(|record| record.id != own).for_each(|record| member.introduce(record));
+        for record in records.iter().filter(|record| record.id != own) {
+            member.introduce(record);
+        }
     }
     all
 }

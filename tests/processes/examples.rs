@@ -227,7 +227,9 @@ impl Processes {
     }
 
     fn start_nodes(&mut self) {
-        (1..=3).for_each(|id| self.start_node(id));
+        for id in 1..=3 {
+            self.start_node(id);
+        }
     }
 
     fn start_node(&mut self, id: u64) {
@@ -301,7 +303,8 @@ impl Processes {
                     line.split_once("Term(").and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
                 let term = term.expect("the event has a term");
                 if term >= self.term {
-                    (self.leader, self.term) = (Some(id), term);
+                    self.leader = Some(id);
+                    self.term = term;
                 }
             } else if asked == Some(id) && line.starts_with("error") {
                 asked = None;

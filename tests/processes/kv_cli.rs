@@ -328,7 +328,9 @@ fn what_a_command_has_started_holds_the_lock(nodes: &Nodes) {
 fn readers_share_a_lock(nodes: &Nodes) {
     let reader = ["lock", "c", "--shared", "--ttl", "5m"];
     let mut readers = [nodes.hold(&reader, HOLDER), nodes.hold(&reader, HOLDER)];
-    readers.iter().for_each(|reader| _ = token(reader));
+    for reader in readers.iter() {
+        token(reader);
+    }
     let mut writer = nodes.hold(&["lock", "c"], HOLDER);
     nodes.until_queued("c", 3);
     for reader in &mut readers {

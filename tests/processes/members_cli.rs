@@ -85,7 +85,9 @@ fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
 fn status_shows_alive_dead_and_departed_members() {
     let mut nodes = Nodes::start("");
     for by in 1..=3 {
-        (1..=3).for_each(|of| nodes.until_held(by, of, "Alive"));
+        for of in 1..=3 {
+            nodes.until_held(by, of, "Alive");
+        }
     }
     let shown = text(&rivven(&["status", "--config", &nodes.config(1)]).stdout);
     let line = format!("member     node 3 at 127.0.0.1:{}: alive for", nodes.gossip[&3]);

@@ -139,7 +139,9 @@ fn processes_survive_signals_and_restarts_and_agree() {
     let (reporter, reports) = mpsc::channel();
     let (running, seen) = (BTreeMap::new(), BTreeMap::new());
     let mut all = Processes { folder: folder.path().to_owned(), binds, running, seen, reports, reporter };
-    (0..3).for_each(|index| all.start(index));
+    for index in 0..3 {
+        all.start(index);
+    }
     all.until(&[0, 1, 2], "1=Alive 2=Alive 3=Alive");
     for index in 0..3 {
         let others: Vec<usize> = (0..3).filter(|other| *other != index).collect();

@@ -86,7 +86,9 @@ impl Disk {
         if let Some(batch) = self.writing.take() {
             if !self.forgets {
                 self.durable.apply(&batch);
-                batch.logs.iter().for_each(|change| self.records.apply(change));
+                for change in &batch.logs {
+                    self.records.apply(change);
+                }
             }
             return Some(Input::Written(batch.id));
         }
@@ -121,7 +123,8 @@ impl Disk {
         if keeps_write && self.writing.is_some() {
             self.complete();
         }
-        (self.writing, self.is_saving) = (None, false);
+        self.writing = None;
+        self.is_saving = false;
         self.reads.clear();
         self.jobs.clear();
     }
@@ -333,7 +336,11 @@ impl<S: StateMachine, O: Observer<S>> Cluster<S, O> {
     pub fn propose(&mut self, command: &Bytes, count: u64) -> u64 {
         let request = |_| self.request(Caller::Client, Request::Propose(Proposal::Command(command.clone())));
         let requests: Vec<Input> = (0..count).map(request).collect();
-        self.step(self.leader(), |node, now| requests.into_iter().for_each(|input| node.handle(now, input)));
+        self.step(self.leader(), |node, now| {
+            for input in requests {
+                node.handle(now, input);
+            }
+        });
         self.settle();
         self.replies.drain(..).map(|(_, reply)| u64::from(matches!(reply, Reply::Done { .. }))).sum()
     }

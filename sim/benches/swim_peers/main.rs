@@ -54,7 +54,9 @@ fn merge(members: usize) -> [String; 2] {
     let ours = theory::merge(members, 60, 1);
     let mut world = FocaWorld::new(members, 1);
     world.run_for(Duration::from_secs(3));
-    (0..members / 2).for_each(|slot| world.sides[slot] = 1);
+    for slot in 0..members / 2 {
+        world.sides[slot] = 1;
+    }
     world.run_for(Duration::from_secs(60));
     world.sides.fill(0);
     let downs = world.downs;
@@ -160,7 +162,9 @@ fn main() {
         sizes = vec![10, 100, 1000];
     }
     println!("{:>6}  {:<48} {:>24} {:>24}", "n", "", "ours", "foca");
-    sizes.into_iter().for_each(|members| of_size(members, wants));
+    for members in sizes {
+        of_size(members, wants);
+    }
     if wants("backlog") {
         for backlog in [10, 1000, 10_000] {
             let both = single::news(backlog).map(|us| format!("{us:.2}"));

@@ -20,9 +20,13 @@ use super::foca_world::{Acts, Peer, Plain, foca_id};
 pub fn datagram(members: usize, updates: usize) -> [f64; 2] {
     let rounds = if members > 1000 { 2_000 } else { 20_000 };
     let time = |mut step: Box<dyn FnMut()>| {
-        (0..rounds / 10).for_each(|_| step());
+        for _ in 0..rounds / 10 {
+            step();
+        }
         let began = Wall::now();
-        (0..rounds).for_each(|_| step());
+        for _ in 0..rounds {
+            step();
+        }
         began.elapsed().as_secs_f64() * 1e6 / f64::from(rounds)
     };
     [time(our_listener(members, updates)), time(foca_listener(members, updates))]
@@ -104,7 +108,9 @@ fn start_at(slot: usize, address: SocketAddr) -> Swim {
 /// One of our members that knows all the others.
 fn warm(members: usize) -> Swim {
     let mut swim = start(0);
-    (1..members).for_each(|slot| swim.introduce(start(slot).record()));
+    for slot in 1..members {
+        swim.introduce(start(slot).record());
+    }
     swim
 }
 

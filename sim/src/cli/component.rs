@@ -62,7 +62,9 @@ impl Seeds {
         });
         let (marks, mut broken) = found.into_inner().unwrap_or_default();
         broken.sort_unstable();
-        marks.iter().for_each(|(name, count)| println!("{count:>12} {name}"));
+        for (name, count) in marks.iter() {
+            println!("{count:>12} {name}");
+        }
         println!("{seeds} seeds in {:.1} s", began.elapsed().as_secs_f64());
         let idle: Vec<&str> = marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
         let is_covered = idle.is_empty() || seeds < world.covering_seeds();

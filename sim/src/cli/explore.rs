@@ -83,7 +83,9 @@ fn print<E: core::fmt::Debug>(explored: &Explored<E>) {
     let all = if *is_all { "search complete" } else { "search incomplete" };
     println!("  {states} states ({all}), {steps} events tried");
     if let Some((path, text)) = violation {
-        path.iter().for_each(|event| println!("  {event:?}"));
+        for event in path.iter() {
+            println!("  {event:?}");
+        }
         println!("violation: {text}");
     }
 }

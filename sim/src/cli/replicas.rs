@@ -29,7 +29,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 /// Runs the scenario with this name, or prints all names.
 fn act(name: &str, narrates: bool) -> Result<bool, String> {
     if name == "list" {
-        SCENARIOS.iter().for_each(|scenario| println!("{}", scenario.name));
+        for scenario in SCENARIOS.iter() {
+            println!("{}", scenario.name);
+        }
         return Ok(true);
     }
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);

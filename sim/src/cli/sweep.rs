@@ -117,9 +117,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         if bar.is_hidden() {
             print_progress(bar.position(), order.seeds / order.shard.1, started.elapsed());
         }
-        let goes_on = limit.is_none_or(|limit| started.elapsed() < limit);
-        is_cut_short.fetch_or(!goes_on, Ordering::Relaxed);
-        goes_on
+        let continues = limit.is_none_or(|limit| started.elapsed() < limit);
+        is_cut_short.fetch_or(!continues, Ordering::Relaxed);
+        continues
     });
     bar.finish_and_clear();
     print(&summary, arguments.world, started.elapsed());

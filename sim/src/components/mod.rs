@@ -48,13 +48,17 @@ impl Counts {
 
     /// Lists these marks even if they were not reached.
     fn including(mut self, all: &[impl Copy + Into<&'static str>]) -> Counts {
-        all.iter().for_each(|mark| self.add(*mark, 0));
+        for mark in all.iter() {
+            self.add(*mark, 0);
+        }
         self
     }
 
     /// Adds the counts of another run.
     pub fn absorb(&mut self, other: &Counts) {
-        other.iter().for_each(|(mark, count)| self.add(mark, count));
+        for (mark, count) in other.iter() {
+            self.add(mark, count);
+        }
     }
 
     /// Returns the marks with their counts.

@@ -13,7 +13,8 @@ use rivven_sim::world::{Options, run};
 /// Returns the scenario of a seed, with one release of the application.
 fn scenario(seed: u64) -> Scenario {
     let mut scenario = Scenario::draw(seed, WorldKind::Turmoil);
-    (scenario.shape.program, scenario.shape.on_disk) = (Program::Ledger, None);
+    scenario.shape.program = Program::Ledger;
+    scenario.shape.on_disk = None;
     scenario
 }
 

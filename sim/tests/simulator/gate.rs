@@ -73,11 +73,15 @@ struct World {
 
 impl Observer<Recorded<KeyValue>> for Checkers {
     fn begins(&mut self, number: u64, input: Option<&Input>) {
-        input.into_iter().for_each(|input| self.input(number, input));
+        if let Some(input) = input {
+            self.input(number, input);
+        }
     }
 
     fn ended(&mut self, number: u64, node: &Node<Recorded<KeyValue>>, outputs: &[Output]) {
-        outputs.iter().for_each(|output| self.output(number, output));
+        for output in outputs.iter() {
+            self.output(number, output);
+        }
         node.assert_invariants();
         self.executed(&DefaultApp::new(&Shape::light(1)), number, &node.state_machine().take_executed());
         self.settled(number, 0, node.standing(), node.indexes());
@@ -96,7 +100,9 @@ impl World {
         let cluster = Cluster::new(NODES, limits, Checkers::new(NODES, BTreeSet::new()));
         let mut world =
             World { seed, cluster, clocks: BTreeMap::new(), history: History::default(), last_request: 0 };
-        (1..=NODES).for_each(|node| world.start(node));
+        for node in 1..=NODES {
+            world.start(node);
+        }
         world
     }
 

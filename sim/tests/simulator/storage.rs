@@ -19,7 +19,9 @@ rivven_sim::storage_suite!(redb, RedbRig);
 
 #[test]
 fn segment_log_and_redb_store_the_same_data() {
-    (1..=3).for_each(|seed| agree::<SegmentRig, RedbRig>(seed, 80));
+    for seed in 1..=3 {
+        agree::<SegmentRig, RedbRig>(seed, 80);
+    }
 }
 
 #[test]

@@ -93,7 +93,9 @@ fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
     }
     world.run_for(seconds(20));
     assert!(world.running().all(|(_, swim)| swim.size() == 70));
-    (0..140).for_each(|member| world.set_side(member, 0));
+    for member in 0..140 {
+        world.set_side(member, 0);
+    }
     assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
 }
 
@@ -101,7 +103,9 @@ fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
 fn groups_merge_through_an_address_that_has_a_new_owner() {
     let name: PeerName = "service:7946".parse().unwrap();
     let mut world = checked(Setting { is_warm: false, seeds: vec![name.clone()], ..Setting::new(6, 1) });
-    (0..6).for_each(|member| world.set_addresses(member, &name, vec![address_of(member / 3 * 3)]));
+    for member in 0..6 {
+        world.set_addresses(member, &name, vec![address_of(member / 3 * 3)]);
+    }
     world.run_for(seconds(10));
     assert!(world.running().all(|(_, swim)| swim.size() == 3));
     world.swap(0, 3);
@@ -112,7 +116,9 @@ fn groups_merge_through_an_address_that_has_a_new_owner() {
 fn member_that_receives_only_streams_suspects_no_healthy_member() {
     let mut world = checked(Setting::new(20, 1));
     world.ingress_loss_ppm.insert(0, 1_000_000);
-    (15..20).for_each(|member| world.crash(member));
+    for member in 15..20 {
+        world.crash(member);
+    }
     world.run_for(seconds(90));
     let is_wrong = |event| matches!(event, Event::Suspected(id) if (2..=15).contains(&id.value()));
     assert!(!world.told.iter().any(|told| is_wrong(told.event)));
@@ -215,11 +221,15 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
     for (cut, seed) in [(6, 7), (12, 7), (15, 7), (20, 8), (30, 9), (34, 10)] {
         let mut world = checked(Setting { zones: 3, ..Setting::new(30, seed) });
         world.run_for(seconds(3));
-        (0..30).filter(|member| member % 3 == 2).for_each(|member| world.set_side(member, 1));
+        for member in (0..30).filter(|member| member % 3 == 2) {
+            world.set_side(member, 1);
+        }
         world.run_for(seconds(cut));
         let told = |world: &World| world.told.iter().any(|told| told.event == Event::ZoneUnreachable(2));
         assert!(told(&world));
-        (0..30).for_each(|member| world.set_side(member, 0));
+        for member in 0..30 {
+            world.set_side(member, 0);
+        }
         world.told.clear();
         assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
         assert_eq!(deaths(&world), 0, "cut off for {cut} s, seed {seed}");

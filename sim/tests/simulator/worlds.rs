@@ -156,7 +156,10 @@ fn on_the_way(events: u64) -> World<DefaultApp> {
     });
     let mut scenario = scenario.expect("one of so many");
     let shape = &mut scenario.shape;
-    (shape.beat_interval, shape.coordinators, shape.group_members, shape.think) = (0, 0, 0, (10, 50));
+    shape.beat_interval = 0;
+    shape.coordinators = 0;
+    shape.group_members = 0;
+    shape.think = (10, 50);
     shape.restricts = false;
     scenario.faults.retain(|window| !window.fault.kind().is_request() && !window.fault.kind().is_operation());
     let app = DefaultApp::new(&scenario.shape);

@@ -61,9 +61,13 @@ fn the_grants_of_the_unnamed_client_are_the_default() {
 fn a_full_policy_can_still_be_changed() {
     let mut policy = Policy::default();
     let restrict = |number: usize| Change::Restrict(name(&format!("{number}.client")), Vec::new());
-    (0..1024).for_each(|number| policy.apply(&restrict(number)));
+    for number in 0..1024 {
+        policy.apply(&restrict(number));
+    }
     let revoke = |number: u128| Change::Revoke(Revocation::Certificate(number.to_le_bytes().into()));
-    (1..16_384).for_each(|number| policy.apply(&revoke(number)));
+    for number in 1..16_384 {
+        policy.apply(&revoke(number));
+    }
     let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
     assert_eq!([restrict(1024), restrict(7)].map(check), [Err(PolicyError::Full), Ok(())]);
     assert_eq!(check(Change::Revoke(Revocation::Name(name("7.client")))), Ok(()));

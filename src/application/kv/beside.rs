@@ -46,6 +46,13 @@ pub struct WithMap<S> {
     last_own: LogIndex,
 }
 
+/// The first version that has each of the two parts.
+#[derive(Clone, Copy)]
+struct FirstVersions {
+    map: u16,
+    machine: u16,
+}
+
 /// Part that a command or a query is for.
 enum Destination<'a> {
     Map(&'a [u8]),
@@ -54,15 +61,10 @@ enum Destination<'a> {
 
 impl<'a> Destination<'a> {
     /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
-    fn of(
-        (map_since, machine_since): (u16, u16),
-        version: u16,
-        bytes: &'a [u8],
-        own: Option<&'a [u8]>,
-    ) -> Destination<'a> {
+    fn of(since: FirstVersions, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
         match own {
-            _ if version < map_since => Destination::Machine(bytes),
-            Some(own) if version >= machine_since => Destination::Machine(own),
+            _ if version < since.map => Destination::Machine(bytes),
+            Some(own) if version >= since.machine => Destination::Machine(own),
             Some(_) | None => Destination::Map(bytes),
         }
     }
@@ -113,6 +115,10 @@ impl<S: StateMachine> WithMap<S> {
         &self.map
     }
 
+    fn first_versions(&self) -> FirstVersions {
+        FirstVersions { map: self.map_since, machine: self.machine_since }
+    }
+
     fn has_map(&self, version: u16) -> bool {
         version >= self.map_since
     }
@@ -127,7 +133,7 @@ impl<S: StateMachine> WithMap<S> {
     }
 
     fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
-        Destination::of((self.map_since, self.machine_since), version, bytes, own)
+        Destination::of(self.first_versions(), version, bytes, own)
     }
 
     fn query_part<'a>(&self, query: &'a [u8]) -> Destination<'a> {
@@ -155,7 +161,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn raised(&mut self, context: &Context) {
-        (self.version, self.last_own) = (context.version, context.index);
+        self.version = context.version;
+        self.last_own = context.index;
         self.each(context, |part| part.raised(context), |part| part.raised(context));
     }
 
@@ -184,7 +191,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn authorizer(&self) -> Authorizer {
-        let since = (self.map_since, self.machine_since);
+        let since = self.first_versions();
         let (map, machine) = (self.map.authorizer(), self.machine.authorizer());
         let (map_queries, machine_queries) = (map.clone(), machine.clone());
         Authorizer::new(
@@ -333,7 +340,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if let Some(map) = map {
             self.map = map;
         }
-        (self.version, self.last_own) = (version, UNKNOWN);
+        self.version = version;
+        self.last_own = UNKNOWN;
         Ok(())
     }
 
@@ -363,7 +371,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if let Some(map) = map {
             core::mem::swap(&mut self.map, map);
         }
-        (self.version, self.last_own) = (*version, UNKNOWN);
+        self.version = *version;
+        self.last_own = UNKNOWN;
         true
     }
 }

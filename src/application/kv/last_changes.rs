@@ -49,7 +49,8 @@ impl LastChanges {
     /// Records a change. Indexes must not decrease.
     pub(super) fn note(&mut self, key: &Bytes, at: LogIndex) {
         if self.depth < DEPTH_MAX && is_old(self.changed, at) {
-            (self.depth, self.changed) = (DEPTH_MAX, at);
+            self.depth = DEPTH_MAX;
+            self.changed = at;
         }
         let group = &key[..key.len().min(self.depth)];
         self.groups.insert(Bytes::copy_from_slice(group), at);
@@ -69,7 +70,8 @@ impl LastChanges {
             }
         }
         while self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) / 2 {
-            (self.depth, self.changed) = (self.depth * 3 / 4, now);
+            self.depth = self.depth * 3 / 4;
+            self.changed = now;
             let groups = core::mem::take(&mut self.groups);
             for (group, at) in groups.iter() {
                 let joined = group.slice(..group.len().min(self.depth));

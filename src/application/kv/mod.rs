@@ -252,13 +252,16 @@ impl StateMachine for KeyValue {
         let Some(tracked) = &mut self.tracked else { return };
         tracked.last = context.index;
         let held: Vec<Bytes> = tracked.held_by(session).cloned().collect();
-        held.into_iter().for_each(|key| drop(self.set(key, None)));
+        for key in held {
+            drop(self.set(key, None));
+        }
         self.trim_history();
     }
 
     fn recovered(&mut self, context: &Context) {
         let Some(tracked) = &mut self.tracked else { return };
-        (tracked.last, tracked.history) = (context.index, History::begin(context.index));
+        tracked.last = context.index;
+        tracked.history = History::begin(context.index);
         self.oversized = Oversized::default();
         self.last_changes = self.last_changes.as_ref().map(|_| LastChanges::begin(context.index));
     }

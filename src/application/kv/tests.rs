@@ -219,7 +219,9 @@ fn rejected_transaction_changes_nothing() {
     log.transact_in(Some(8), &one_more).unwrap();
     log.transact(&Transaction::new().then(Operation::Delete(Range::prefix("effect")))).unwrap();
 
-    (0..=DELETED_MAX).for_each(|number| log.put(format!("many/{number}"), ""));
+    for number in 0..=DELETED_MAX {
+        log.put(format!("many/{number}"), "");
+    }
     let delete_all = effect().then(Operation::Delete(Range::prefix("many/")));
     assert_eq!(log.refused(None, &delete_all), Refusal::TooManyKeys);
     log.transact(&Transaction::new().then(Operation::delete("many/0"))).unwrap();
@@ -307,7 +309,9 @@ fn pages_at_one_index_form_a_consistent_snapshot() {
 #[test]
 fn a_page_has_a_limited_number_of_keys_and_bytes() {
     let mut log = Log::default();
-    (0..=SCANNED_MAX).for_each(|number| log.put(format!("{number:05}"), ""));
+    for number in 0..=SCANNED_MAX {
+        log.put(format!("{number:05}"), "");
+    }
     let scan = |limit| Scan { limit, ..Scan::of(Range::all()) };
     let page: Page = log.ask(&Query::Scan(scan(0))).unwrap();
     assert_eq!((page.entries.len(), page.next), (1, Some("00001".into())));
@@ -315,7 +319,9 @@ fn a_page_has_a_limited_number_of_keys_and_bytes() {
     assert_eq!((page.entries.len(), page.next), (SCANNED_MAX, Some("10000".into())));
 
     let mut log = Log::default();
-    ["a", "b", "c", "d"].into_iter().for_each(|key| log.put(key, vec![0; SCANNED_BYTES_MAX / 5 * 2]));
+    for key in ["a", "b", "c", "d"] {
+        log.put(key, vec![0; SCANNED_BYTES_MAX / 5 * 2]);
+    }
     let page: Page = log.ask(&Query::Scan(scan(10))).unwrap();
     assert_eq!((page.entries.len(), page.next), (3, Some("d".into())));
     // All scans of a transaction share the limit on bytes.
@@ -329,7 +335,9 @@ fn a_page_has_a_limited_number_of_keys_and_bytes() {
 #[test]
 fn the_keys_of_a_range_are_counted() {
     let mut log = Log::default();
-    ["a", "a/1", "a/2", "b"].into_iter().for_each(|key| log.put(key, "x"));
+    for key in ["a", "a/1", "a/2", "b"] {
+        log.put(key, "x");
+    }
     for (range, count) in [
         (Range::all(), 4),
         (Range::prefix("a"), 3),
@@ -358,7 +366,9 @@ fn the_keys_of_a_session_are_deleted_when_it_ends() {
     let before = Some(Entry { session: Some(LogIndex::new(7)), ..entry("x", 1, 1) });
     let change = Change { at: LogIndex::new(log.last), key: "a".into(), before, after: None };
     assert_eq!(log.ask::<Changes>(&query).unwrap().changes, [change]);
-    [7, 9].into_iter().for_each(|session| log.end(session));
+    for session in [7, 9] {
+        log.end(session);
+    }
     assert_eq!(log.content(), "b=x c=x free=x");
     log.end(8);
     assert_eq!(log.content(), "c=x free=x");
@@ -400,7 +410,9 @@ fn a_watch_returns_the_later_changes_of_its_range_and_waits_while_there_are_none
 fn waiting_query_does_not_need_older_history() {
     let mut log = Log::default();
     log.transact(&Transaction::new()).unwrap();
-    (0..=CHANGE_BYTES_MAX / MEBIBYTE).for_each(|_| log.put("large", vec![0; MEBIBYTE]));
+    for _ in 0..=CHANGE_BYTES_MAX / MEBIBYTE {
+        log.put("large", vec![0; MEBIBYTE]);
+    }
     let query = Query::Watch { range: Range::key("small"), after: LogIndex::new(1) };
     assert!(matches!(log.ask::<Changes>(&query), Err(Refusal::Compacted(_))));
     let until = LogIndex::new(log.last);
@@ -430,7 +442,9 @@ fn snapshot_without_transactions_uses_the_original_format() {
     assert_eq!(log.map.snapshot(), [0][..]);
     log.put("k", "v");
     assert_eq!(log.map.snapshot(), [1, 1, b'k', 1, b'v'][..]);
-    (0..1000).for_each(|number| log.put(format!("key {number}"), vec![7; number]));
+    for number in 0..1000 {
+        log.put(format!("key {number}"), vec![7; number]);
+    }
     let numbered =
         (0..1000).map(|number| (Bytes::from(format!("key {number}")), Bytes::from(vec![7; number])));
     let values: BTreeMap<Bytes, Bytes> = numbered.chain([(Bytes::from("k"), Bytes::from("v"))]).collect();
@@ -455,7 +469,9 @@ fn a_snapshot_has_everything_that_later_commands_and_watches_depend_on() {
     assert_eq!(log.map.freeze().write(), snapshot);
     let mut copy = Log { map: restored(&snapshot), last: log.last, level: log.level };
     assert_eq!(copy.map, log.map);
-    [&mut log, &mut copy].into_iter().for_each(|log| log.end(7));
+    for log in [&mut log, &mut copy] {
+        log.end(7);
+    }
     assert_eq!(copy.content(), "old=y");
     let query = Query::Watch { range: Range::all(), after: LogIndex::new(1) };
     let changes: Changes = copy.ask(&query).unwrap();
@@ -498,7 +514,9 @@ fn deleting_all_keys_preserves_locks() {
 #[test]
 fn deleted_values_soon_leave_the_snapshot() {
     let mut log = Log { level: SYSTEM_KEYS, ..Log::default() };
-    (0..4).for_each(|number| log.put(format!("large/{number}"), vec![7; MEBIBYTE]));
+    for number in 0..4 {
+        log.put(format!("large/{number}"), vec![7; MEBIBYTE]);
+    }
     log.put("small", "1");
     let after = LogIndex::new(log.last);
     log.transact(&Transaction::new().then(Operation::Delete(Range::prefix("large/")))).unwrap();
@@ -518,7 +536,9 @@ fn watch_survives_any_number_of_changes_outside_its_range() {
     let after = LogIndex::new(log.last);
     let flood = (0..OPERATIONS_MAX)
         .fold(Transaction::new(), |flood, key| flood.then(Operation::put(format!("load/{key}"), "x")));
-    (0..300).for_each(|_| drop(log.transact(&flood).unwrap()));
+    for _ in 0..300 {
+        drop(log.transact(&flood).unwrap());
+    }
     assert!(log.map.history().unwrap().after(after).is_err(), "the history is full");
     let watch = |range| Query::Watch { range, after };
     let news =
@@ -530,7 +550,9 @@ fn watch_survives_any_number_of_changes_outside_its_range() {
     let page: Page =
         log.ask(&Query::Scan(Scan { at: Some(after), ..Scan::of(Range::prefix("config/")) })).unwrap();
     assert_eq!(&page.entries[0].1.value[..], b"1");
-    (0..300).for_each(|_| drop(log.transact(&flood).unwrap()));
+    for _ in 0..300 {
+        drop(log.transact(&flood).unwrap());
+    }
     assert!(matches!(news(&log), Err(Refusal::Compacted(_))), "the change is not in the history any more");
     assert_eq!(restored(&log.map.snapshot()), log.map);
 }
@@ -623,7 +645,9 @@ impl Model {
     fn delete(&mut self, is_wanted: impl Fn(&Bytes, &Entry) -> bool) -> u64 {
         let wanted = self.state.iter().filter(|(key, entry)| is_wanted(key, entry));
         let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).collect();
-        keys.iter().for_each(|key| drop(self.set(key, None)));
+        for key in keys.iter() {
+            drop(self.set(key, None));
+        }
         to_u64(keys.len())
     }
 

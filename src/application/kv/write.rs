@@ -75,7 +75,9 @@ impl KeyValue {
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
                     let count = to_u64(keys.len());
-                    keys.into_iter().for_each(|key| drop(self.set(key, None)));
+                    for key in keys {
+                        drop(self.set(key, None));
+                    }
                     Outcome::Deleted(count)
                 }
                 Operation::Scan(scan) => Outcome::Scanned(self.scan(&scan, &mut bytes_left)?),

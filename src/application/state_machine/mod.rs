@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
-pub(crate) use self::panics::catch_panic;
+pub(crate) use self::panics::{CallError, catch_panic};
 pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
 use crate::application::access::{Authorizer, Principal};
 #[doc(no_inline)]
@@ -475,7 +475,7 @@ pub struct Frozen(Writer);
 enum Writer {
     Whole(Box<dyn FnOnce() -> Bytes + Send>),
     Appending(Box<AppendTo>),
-    Fallible(Box<dyn FnOnce() -> Result<Bytes, String> + Send>),
+    Fallible(Box<dyn FnOnce() -> Result<Bytes, CallError> + Send>),
 }
 
 type AppendTo = dyn FnOnce(&mut Vec<u8>) + Send;
@@ -496,7 +496,7 @@ impl Frozen {
         Frozen(Writer::Appending(Box::new(write)))
     }
 
-    pub(crate) fn fallible(write: impl FnOnce() -> Result<Bytes, String> + Send + 'static) -> Frozen {
+    pub(crate) fn fallible(write: impl FnOnce() -> Result<Bytes, CallError> + Send + 'static) -> Frozen {
         Frozen(Writer::Fallible(Box::new(write)))
     }
 
@@ -510,7 +510,7 @@ impl Frozen {
         self.try_write().unwrap_or_else(|error| panic!("{error}"))
     }
 
-    pub(crate) fn try_write(self) -> Result<Bytes, String> {
+    pub(crate) fn try_write(self) -> Result<Bytes, CallError> {
         match self.0 {
             Writer::Whole(write) => Ok(write()),
             Writer::Fallible(write) => write(),

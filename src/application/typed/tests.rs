@@ -124,7 +124,8 @@ impl<const IS_CBOR: bool> Replicated for Depth<IS_CBOR> {
     fn apply(&mut self, _context: &Context, mut command: Nested) -> usize {
         self.levels = 0;
         while let Nested::More(inner) = command {
-            (command, self.levels) = (*inner, self.levels + 1);
+            command = *inner;
+            self.levels += 1;
         }
         self.levels
     }

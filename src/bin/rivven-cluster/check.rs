@@ -39,7 +39,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     let file = NodeFile::read(&options.config)?;
     let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
     // A key may have been pasted in place of a path.
-    file.effective().lines().for_each(|line| println!("{}", redact(line)));
+    for line in file.effective().lines() {
+        println!("{}", redact(line));
+    }
     let mut problems = 0;
     for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
         match found {
@@ -63,7 +65,9 @@ pub async fn warn(path: &Path) {
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
     let names = timeout(SLOW, check_names(&file)).await.unwrap_or_default();
     for (what, found) in check_host(&file, &credentials).into_iter().chain(names) {
-        found.err().iter().for_each(|problem| eprintln!("warning: {what}: {problem}"));
+        if let Some(problem) = found.err() {
+            eprintln!("warning: {what}: {problem}");
+        }
     }
 }
 

@@ -127,10 +127,16 @@ fn print(report: &Report<'_>) {
         println!("{node:>6}  {role:<9} {address:<24} {:<6} {can_stop}", yes(*ready));
     }
     for Member { node, not_ready, problems, .. } in &report.members {
-        not_ready.iter().for_each(|reason| println!("node {node} is not ready: {reason}"));
-        problems.iter().for_each(|problem| println!("node {node} reports: {}", problem.message));
+        if let Some(reason) = &not_ready {
+            println!("node {node} is not ready: {reason}");
+        }
+        for problem in problems.iter() {
+            println!("node {node} reports: {}", problem.message);
+        }
     }
-    report.pending_joins.iter().for_each(|join| println!("pending: {join}"));
+    for join in report.pending_joins {
+        println!("pending: {join}");
+    }
     match (report.leader, report.leaderless_partitions, report.under_replicated_partitions) {
         (None, ..) => println!("the cluster has no leader"),
         (Some(_), 0, 0) => {}

@@ -153,7 +153,8 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let address = address
         .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
-    (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
+    config.replaces = options.replace.map(access::id).transpose()?;
+    config.timeout = options.timeout;
     config.verifies_address = !options.no_verify;
     let joined = folder.ensure_member(&config, &node).await?;
     if config.verifies_address {
@@ -166,7 +167,9 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         run_command(&folder)
     );
     println!("If your application embeds the node, start it with {} instead.", folder.file().display());
-    describe(&joined).iter().for_each(|line| println!("{line}"));
+    for line in describe(&joined).iter() {
+        println!("{line}");
+    }
     Ok(())
 }
 
@@ -243,7 +246,9 @@ impl Unattended {
             };
             match outcome {
                 Ok(joined) => {
-                    describe(&joined).iter().for_each(|line| tracing::warn!("{line}"));
+                    for line in describe(&joined).iter() {
+                        tracing::warn!("{line}");
+                    }
                     return Ok(());
                 }
                 Err(obstacle) if obstacle.0 != reported => {

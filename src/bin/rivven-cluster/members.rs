@@ -179,7 +179,9 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
         return print_json(&MemberList { members, pending_joins });
     }
     print(&members);
-    pending_joins.iter().for_each(|join| println!("pending: {join}"));
+    for join in pending_joins.iter() {
+        println!("pending: {join}");
+    }
     Ok(())
 }
 
@@ -210,7 +212,9 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
     let client = options.access.as_operator().client()?;
     let leader = client.transfer_leadership(options.to.map(id).transpose()?).await?;
     client.close();
-    leader.iter().for_each(|leader| println!("node {leader} leads"));
+    if let Some(leader) = &leader {
+        println!("node {leader} leads");
+    }
     Ok(())
 }
 

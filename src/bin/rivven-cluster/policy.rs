@@ -155,7 +155,9 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
     match action {
         Action::Restrict { name, read, write, .. } => {
             let grants: Vec<Grant> = read.iter().chain(write).flat_map(|grants| grants.0.clone()).collect();
-            grants.iter().for_each(|grant| values::note_pattern(grant.prefix.as_ref()));
+            for grant in grants.iter() {
+                values::note_pattern(grant.prefix.as_ref());
+            }
             client.restrict(*name, grants).await?;
             report(&client, name).await?;
         }
@@ -211,10 +213,14 @@ fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
             &serde_json::json!({ "clients": clients, "revoked_names": names, "revoked_certificates": certificates }),
         );
     }
-    policy.clients().for_each(|(name, grants)| println!("{name}: {}", listed(grants)));
+    for (name, grants) in policy.clients() {
+        println!("{name}: {}", listed(grants));
+    }
     let others = policy.grants_of(&Caller::Client.into());
     println!("all other clients: {}", others.map_or_else(|| "full access".to_owned(), listed));
-    policy.revocations().for_each(|revocation| println!("revoked: {revocation}"));
+    for revocation in policy.revocations() {
+        println!("revoked: {revocation}");
+    }
     Ok(())
 }
 
@@ -251,11 +257,12 @@ impl Issuance {
         let (id, until) = (file.credentials.sender().certificate, file.credentials.expires());
         let until = until.and_then(|until| OffsetDateTime::from_unix_timestamp(until.try_into().ok()?).ok());
         println!("created {} for {name}; keep it secret", path.display());
-        id.iter().for_each(|id| println!("certificate  {id}"));
-        until
-            .and_then(|until| until.format(&Rfc3339).ok())
-            .iter()
-            .for_each(|until| println!("expires      {until}"));
+        if let Some(id) = &id {
+            println!("certificate  {id}");
+        }
+        if let Some(until) = until.and_then(|until| until.format(&Rfc3339).ok()) {
+            println!("expires      {until}");
+        }
         Ok(())
     }
 }

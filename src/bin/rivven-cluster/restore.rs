@@ -150,7 +150,9 @@ fn confirm_and_restore(
     if from.is_file() && from != Path::new("-") {
         let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
         explain(&owner, &recovery, ONLY_IF_ALL_ARE_LOST)?;
-        gaps.iter().for_each(|gap| println!("LOST: {gap}"));
+        for gap in gaps.iter() {
+            println!("LOST: {gap}");
+        }
     } else {
         explain(&owner, &backup.survivor()?, ONLY_IF_ALL_ARE_LOST)?;
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
@@ -194,7 +196,8 @@ impl Options {
 
     fn of_folder(&self) -> RestoreOptions {
         let mut options = RestoreOptions::default();
-        (options.authority, options.address) = (self.authority.clone(), self.address.clone());
+        options.authority = self.authority.clone();
+        options.address = self.address.clone();
         options.node.metrics_address = self.metrics;
         options
     }

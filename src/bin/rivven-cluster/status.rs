@@ -92,7 +92,9 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         })?;
     } else {
         print(&status);
-        machine.iter().for_each(print_machine);
+        if let Some(machine) = &machine {
+            print_machine(machine);
+        }
         print_health(&ready, health.as_ref());
     }
     if options.ready {

@@ -112,7 +112,11 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
             Ok(nodes) if nodes.is_empty() && !follows => {
                 println!("no joining node is waiting for a certificate")
             }
-            Ok(nodes) => nodes.iter().for_each(|node| println!("signed the certificate of node {node}")),
+            Ok(nodes) => {
+                for node in nodes.iter() {
+                    println!("signed the certificate of node {node}");
+                }
+            }
             Err(error) if follows => {
                 if std::mem::replace(&mut reported, error.to_string()) != reported {
                     eprintln!("cannot sign, retrying: {error}");

@@ -250,7 +250,8 @@ impl Channel {
             self.close(tag);
             self.outcomes.push_back((tag, (None, Err(Failure::Lost(why.clone())))));
         }
-        (self.session, self.mailbox) = (self.sessions.draw(), None);
+        self.session = self.sessions.draw();
+        self.mailbox = None;
     }
 
     /// Takes the next outcome of a question, with its tag.

@@ -67,7 +67,9 @@ fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
     channel.answered(NOW, first[0], Ok(full(1, channel.limit() / PIECES)));
     let polls = sent(&mut channel);
     assert_eq!(polls.len(), PIECES);
-    polls.into_iter().for_each(|number| channel.answered(NOW, number, Ok(empty(1))));
+    for number in polls {
+        channel.answered(NOW, number, Ok(empty(1)));
+    }
     assert_eq!(sent(&mut channel).len(), 1);
 }
 

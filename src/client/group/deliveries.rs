@@ -78,7 +78,8 @@ impl Deliveries {
         }
         let copy =
             Run { records: records.clone().into(), position: position.clone(), token, blocks_reader: false };
-        (self.in_work, self.is_partial) = (Some(copy), false);
+        self.in_work = Some(copy);
+        self.is_partial = false;
         Some((GroupRecords { records, position, token }, continues))
     }
 

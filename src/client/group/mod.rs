@@ -332,7 +332,10 @@ impl Group {
 
     fn on_input(&mut self, input: GroupInput) -> Result<(), ClientError> {
         match input {
-            GroupInput::Partitions(count) => (self.partitions, self.share) = (count, None),
+            GroupInput::Partitions(count) => {
+                self.partitions = count;
+                self.share = None;
+            }
             GroupInput::Scanned(page) => self.on_page(page)?,
             GroupInput::Watched(None) => self.watch = Watch::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
@@ -340,7 +343,8 @@ impl Group {
                 for change in changes.into_iter().filter(|change| seen < change.at) {
                     self.note_member(change.key, change.after)?;
                 }
-                (self.seen, self.watch) = (seen.max(until), Watch::Idle);
+                self.seen = seen.max(until);
+                self.watch = Watch::Idle;
             }
             GroupInput::Transacted(done) => self.on_transacted(done)?,
             GroupInput::Read(read) => {
@@ -354,7 +358,9 @@ impl Group {
                 }
             }
             GroupInput::Finished => {
-                self.deliveries.finish().into_iter().for_each(|position| self.finish(position))
+                if let Some(position) = self.deliveries.finish() {
+                    self.finish(position);
+                }
             }
             GroupInput::Commit(changes) => self.ordered = Some((changes, self.deliveries.in_work().cloned())),
             GroupInput::Leave => {
@@ -399,7 +405,9 @@ impl Group {
                 return Ok(());
             }
             if self.seen <= page.at {
-                (self.members, self.seen, self.share) = (BTreeMap::new(), page.at, None);
+                self.members = BTreeMap::new();
+                self.seen = page.at;
+                self.share = None;
                 page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
             }
             if self.watch == Watch::NeedsScan {
@@ -541,7 +549,10 @@ impl Group {
             self.finished.extract_if(self.commit_from.., is_due).take(positions_max()).collect();
         match due.get(positions_max() - 1) {
             Some((last, _)) => self.commit_from = last + 1,
-            None => (self.commit_from, self.commit_at) = (0, self.now + self.settings.commit_interval),
+            None => {
+                self.commit_from = 0;
+                self.commit_at = self.now + self.settings.commit_interval;
+            }
         }
         self.is_storing = !due.is_empty();
         let then = due.iter().map(|(_, position)| self.keys.store(position)).collect();
@@ -556,7 +567,8 @@ impl Group {
             self.deliveries.give_up(*number);
             transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
         }
-        (self.share, self.is_storing) = (None, !transaction.then.is_empty());
+        self.share = None;
+        self.is_storing = !transaction.then.is_empty();
         self.transact(transaction.then(self.announce([])), Step::Writing);
     }
 
@@ -583,7 +595,9 @@ impl Group {
     }
 
     fn end(&mut self, result: Result<(), ClientError>) {
-        (self.step, self.deliveries, self.share) = (Step::Ended, Deliveries::default(), None);
+        self.step = Step::Ended;
+        self.deliveries = Deliveries::default();
+        self.share = None;
         self.outputs.push_back(GroupOutput::Ended(result));
     }
 }

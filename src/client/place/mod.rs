@@ -109,7 +109,7 @@ impl Rule {
 
     /// Judges the queue, in its order. `own` is the index of the participant.
     fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> WaitCondition {
-        let waits_unless = |goes_on: bool| if goes_on { WaitCondition::Now } else { WaitCondition::News };
+        let waits_unless = |continues: bool| if continues { WaitCondition::Now } else { WaitCondition::News };
         match self {
             // Each waits for the one before, so that a release wakes only one.
             Rule::First => own
@@ -327,7 +327,8 @@ impl Place {
                     self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_place(entry)));
                     if let Some(next) = page.next {
                         // All pages show the same moment.
-                        (scan.at, scan.range) = (Some(page.at), scan.range.clone().starting_at(next));
+                        scan.at = Some(page.at);
+                        scan.range = scan.range.clone().starting_at(next);
                         return Ok(true);
                     }
                     self.entries.sort_by_key(|(_, entry)| entry.created);
@@ -352,7 +353,8 @@ impl Place {
                 let (seen, page) = (*seen, decode::<Page>(answer)?);
                 let last = page.entries.first().and_then(|(_, entry)| index_in(&entry.value));
                 if last.is_some() && last >= self.token {
-                    (self.last, self.state) = (last, State::GoesOn);
+                    self.last = last;
+                    self.state = State::GoesOn;
                 } else {
                     let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), seen);
                     self.state = State::Waits { watch, reads_again: false };

@@ -55,7 +55,7 @@ impl Map {
     }
 
     /// Answers a participant until it proceeds, or waits for something new.
-    fn goes_on(&mut self, place: &mut Place) -> bool {
+    fn continues(&mut self, place: &mut Place) -> bool {
         loop {
             match self.answer(place) {
                 Some(false) => {}
@@ -85,11 +85,11 @@ fn queues_with_nested_names_do_not_overlap() {
 fn lock_is_granted_in_fifo_order() {
     let mut map = map();
     let [mut first, mut second, mut third] = [0, 1, 2].map(|number| map.enter(Rule::First, number));
-    assert!(map.goes_on(&mut first) && !map.goes_on(&mut second) && !map.goes_on(&mut third));
+    assert!(map.continues(&mut first) && !map.continues(&mut second) && !map.continues(&mut third));
     map.remove(&mut second);
-    assert!(!map.goes_on(&mut third), "the first one still has the lock");
+    assert!(!map.continues(&mut third), "the first one still has the lock");
     map.remove(&mut first);
-    assert!(map.goes_on(&mut third));
+    assert!(map.continues(&mut third));
 }
 
 #[test]
@@ -97,21 +97,21 @@ fn readers_share_a_lock_and_the_writer_waits_for_all_of_them() {
     let mut map = map();
     let rules = [Rule::Shared, Rule::Shared, Rule::First, Rule::Shared];
     let mut places: Vec<Place> = (0..).zip(rules).map(|(number, rule)| map.enter(rule, number)).collect();
-    let go_on: Vec<bool> = places.iter_mut().map(|place| map.goes_on(place)).collect();
+    let go_on: Vec<bool> = places.iter_mut().map(|place| map.continues(place)).collect();
     assert_eq!(go_on, [true, true, false, false]);
     map.remove(&mut places[1]);
-    assert!(!map.goes_on(&mut places[2]));
+    assert!(!map.continues(&mut places[2]));
     map.remove(&mut places[0]);
-    assert!(map.goes_on(&mut places[2]));
+    assert!(map.continues(&mut places[2]));
 }
 
 #[test]
 fn barrier_opens_for_a_participant_that_reads_the_queue_late() {
     let mut map = map();
     let [mut first, mut last] = [0, 1].map(|number| map.enter(Rule::Participants(2), number));
-    assert!(map.goes_on(&mut last));
+    assert!(map.continues(&mut last));
     map.remove(&mut last);
-    assert!(map.goes_on(&mut first), "both were there at the same time");
+    assert!(map.continues(&mut first), "both were there at the same time");
 }
 
 /// Returns the keys beside the queues.
@@ -125,33 +125,35 @@ fn a_participant_that_was_paused_passes_a_barrier_that_the_others_have_left() {
     let mut map = map();
     let mut places = [0, 1, 2].map(|number| map.enter(Rule::Participants(3), number));
     let [paused, second, third] = &mut places;
-    assert!(map.goes_on(second) && map.goes_on(third));
+    assert!(map.continues(second) && map.continues(third));
     for place in [&mut *second, third] {
         map.remove(place);
-        assert!(!map.goes_on(place), "one of them is still there");
+        assert!(!map.continues(place), "one of them is still there");
     }
     // So much happens meanwhile that the history has forgotten the others.
     let others =
         (0..120).fold(Transaction::new(), |others, key| others.then(Operation::put(format!("{key}"), "x")));
-    (0..200).for_each(|_| drop(map.execute(&others)));
-    assert!(map.goes_on(paused));
+    for _ in 0..200 {
+        drop(map.execute(&others));
+    }
+    assert!(map.continues(paused));
     assert_eq!(notes(&map), 1);
     map.remove(paused);
     for place in [paused, second, third] {
-        assert!(map.goes_on(place), "all have left");
+        assert!(map.continues(place), "all have left");
     }
     assert_eq!(notes(&map), 0);
     let mut next = map.enter(Rule::Participants(2), 3);
-    assert!(!map.goes_on(&mut next), "the barrier is closed again");
+    assert!(!map.continues(&mut next), "the barrier is closed again");
 }
 
 #[test]
 fn released_permit_passes_to_the_next_waiter() {
     let mut map = map();
     let mut places = [0, 1, 2].map(|number| map.enter(Rule::Permits(2), number));
-    assert_eq!(places.each_mut().map(|place| map.goes_on(place)), [true, true, false]);
+    assert_eq!(places.each_mut().map(|place| map.continues(place)), [true, true, false]);
     map.remove(&mut places[0]);
-    assert!(map.goes_on(&mut places[2]));
+    assert!(map.continues(&mut places[2]));
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn a_key_without_a_session_blocks_no_participant() {
     let copy = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
     map.execute(&Transaction::new().then(Operation::put(copy, ALONE)));
     let mut place = map.enter(Rule::First, 1);
-    assert!(map.goes_on(&mut place));
+    assert!(map.continues(&mut place));
 }
 
 #[test]
@@ -204,11 +206,11 @@ fn a_holder_that_changes_its_value_keeps_its_position_and_its_mode() {
         for value in ["half done", SHARED, ALONE] {
             let mut map = map();
             let (mut holder, mut waiter) = (map.enter(holds, 0), map.enter(waits, 1));
-            assert!(map.goes_on(&mut holder) && !map.goes_on(&mut waiter));
+            assert!(map.continues(&mut holder) && !map.continues(&mut waiter));
             map.execute(&Transaction::new().then(Operation::hold(holder.key().clone(), value)));
-            assert!(!map.goes_on(&mut waiter), "{holds:?} with {value}");
+            assert!(!map.continues(&mut waiter), "{holds:?} with {value}");
             map.remove(&mut holder);
-            assert!(map.goes_on(&mut waiter));
+            assert!(map.continues(&mut waiter));
         }
     }
 }
@@ -219,7 +221,7 @@ fn a_reader_that_changes_its_value_still_shares_the_lock() {
     let first = map.enter(Rule::Shared, 0);
     map.execute(&Transaction::new().then(Operation::hold(first.key().clone(), "half done")));
     let mut second = map.enter(Rule::Shared, 1);
-    assert!(map.goes_on(&mut second));
+    assert!(map.continues(&mut second));
 }
 
 #[test]
@@ -229,7 +231,7 @@ fn legacy_lock_entry_is_exclusive_unless_its_value_is_shared() {
         let key = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
         map.execute(&Transaction::new().then(Operation::hold(key, value)));
         let mut reader = map.enter(Rule::Shared, 1);
-        assert_eq!(map.goes_on(&mut reader), is_shared, "{value}");
+        assert_eq!(map.continues(&mut reader), is_shared, "{value}");
     }
 }
 
@@ -240,7 +242,7 @@ fn overwriting_a_holders_key_never_creates_two_holders() {
         let (mut holder, mut waiter) = (map.enter(Rule::First, 0), map.enter(Rule::First, 1));
         let mut holding = Holding::new(holder.key().clone(), holder.token.unwrap());
         map.execute(&Transaction::new().then(Operation::put(holder.key().clone(), ALONE)));
-        assert_eq!(map.goes_on(&mut waiter), !is_kept);
+        assert_eq!(map.continues(&mut waiter), !is_kept);
         let expected = if is_kept { Ok(()) } else { Err(ClientError::LeaseLost) };
         let answer = map.map.query(&holding.query().encode());
         assert_eq!(holding.answered(LogIndex::new(map.last), &answer).map(drop), expected);
@@ -254,7 +256,7 @@ fn overwriting_a_holders_key_never_creates_two_holders() {
 fn waiter_that_is_deleted_together_with_the_holder_gets_no_permit() {
     let mut map = map();
     let [mut holder, mut waiter] = [1, 2].map(|number| map.enter(Rule::Permits(1), number));
-    assert!(map.goes_on(&mut holder) && !map.goes_on(&mut waiter));
+    assert!(map.continues(&mut holder) && !map.continues(&mut waiter));
     let queue = kv::Range::prefix(Queue::Lock.prefix("a"));
     map.execute(&Transaction::new().then(Operation::Delete(queue)));
     let answer = map.map.query(&waiter.query().unwrap().encode());

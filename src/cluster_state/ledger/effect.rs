@@ -25,11 +25,11 @@ impl<'a> Effect<'a> {
         match call {
             Call::Execute(.., command) => Some(Effect::Command(command)),
             Call::Ended(session) => Some(Effect::SessionEnd(session)),
-            Call::Note(ControlEntry::InForce(rules)) => {
+            Call::Control(ControlEntry::InForce(rules)) => {
                 (context.version != before).then_some(Effect::Raise(rules))
             }
-            Call::Note(ControlEntry::Timer) => Some(Effect::Timer),
-            Call::Note(_) => None,
+            Call::Control(ControlEntry::Timer) => Some(Effect::Timer),
+            Call::Control(_) => None,
         }
     }
 

@@ -11,14 +11,14 @@
 //! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
 //! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on.
 
+mod dry_run;
 mod effect;
-mod rehearsal;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::dry_run::DryRun;
 pub(crate) use self::effect::Effect;
-pub(crate) use self::rehearsal::DryRun;
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
@@ -160,16 +160,16 @@ impl ClusterState {
             if !activate(rules, wanted) {
                 return Bytes::new();
             }
-            if let Call::Note(ControlEntry::Enroll(change)) = wanted {
+            if let Call::Control(ControlEntry::Enroll(change)) = wanted {
                 self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Note(ControlEntry::Identify(id)) = wanted {
+            } else if let Call::Control(ControlEntry::Identify(id)) = wanted {
                 self.id.get_or_insert(*id);
-            } else if let Call::Note(ControlEntry::Access(change)) = wanted {
+            } else if let Call::Control(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
             }
-            call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
+            call(context_of(wanted, at.index, level, version_of(rules.as_ref()), time), wanted)
         };
-        let applied = self.sessions.apply_by(level, (at, entry), in_context, order);
+        let applied = self.sessions.apply_by(level, at, entry, in_context, order);
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());
         }
@@ -308,7 +308,7 @@ fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
 
 /// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
 fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
-    let Call::Note(ControlEntry::InForce(next)) = call else { return true };
+    let Call::Control(ControlEntry::InForce(next)) = call else { return true };
     let is_next = is_next(rules.as_ref(), next);
     if is_next {
         *rules = Some(next.clone());
@@ -316,10 +316,11 @@ fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
     is_next
 }
 
-fn context_of(call: Call<'_>, index: LogIndex, (level, version): (u16, u16), time: ClusterTime) -> Context {
+fn context_of(call: Call<'_>, index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
     let mut context = context_at(index, level, version, time);
     if let Call::Execute(session, caller, _) = call {
-        (context.session, context.caller) = (session, caller.copied());
+        context.session = session;
+        context.caller = caller.copied();
     }
     context
 }
@@ -327,7 +328,8 @@ fn context_of(call: Call<'_>, index: LogIndex, (level, version): (u16, u16), tim
 /// Returns the context of an entry, without a session.
 fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
     let mut context = Context::new(index, level);
-    (context.time, context.version) = (time.elapsed(), version);
+    context.time = time.elapsed();
+    context.version = version;
     context
 }
 

@@ -59,8 +59,8 @@
 //!
 //! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it.
 
+mod control;
 mod lookahead;
-mod note;
 mod stamp;
 
 use core::time::Duration;
@@ -71,8 +71,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::control::ControlEntry;
 pub(crate) use self::lookahead::Lookahead;
-pub(crate) use self::note::ControlEntry;
 pub(crate) use self::stamp::Stamp;
 use crate::application::access::Principal;
 use crate::base::id::{LogIndex, NodeId};
@@ -184,7 +184,7 @@ enum Record<'a> {
     /// Only advances the time. Needs feature level [`LEASES`].
     Time(ClusterTime),
     /// A control entry, which is not passed to the state machine as a command. Needs feature level [`SESSIONS_END`].
-    Note(ClusterTime, ControlEntry),
+    Control(ClusterTime, ControlEntry),
     // The next first byte is that of a `Stamp`, which a record follows.
 }
 
@@ -275,7 +275,7 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
         | Record::List(time, ..)
         | Record::Metadata(time, _)
         | Record::Time(time)
-        | Record::Note(time, _) => time,
+        | Record::Control(time, _) => time,
     })
 }
 
@@ -294,9 +294,11 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
     match Record::read(entry)?.1 {
         Record::Command(_, command) => Some((None, command)),
         Record::Once(_, ticket, command) => Some((Some(ticket), command)),
-        Record::Open(..) | Record::List(..) | Record::Metadata(..) | Record::Time(_) | Record::Note(..) => {
-            None
-        }
+        Record::Open(..)
+        | Record::List(..)
+        | Record::Metadata(..)
+        | Record::Time(_)
+        | Record::Control(..) => None,
     }
 }
 
@@ -315,7 +317,11 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
     let rewritten = match codec::decode_borrowed(record).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
         Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
-        Record::Open(..) | Record::List(..) | Record::Metadata(..) | Record::Time(_) | Record::Note(..) => {
+        Record::Open(..)
+        | Record::List(..)
+        | Record::Metadata(..)
+        | Record::Time(_)
+        | Record::Control(..) => {
             return Some(Bytes::copy_from_slice(entry));
         }
     };
@@ -377,7 +383,7 @@ pub(crate) enum Call<'a> {
     /// A command must be applied, with its session and its caller if it has them.
     Execute(Option<LogIndex>, Option<&'a Principal>, &'a [u8]),
     /// The entry is a control entry.
-    Note(&'a ControlEntry),
+    Control(&'a ControlEntry),
 }
 
 /// Returns a function for [`Sessions::apply_by`] that passes on the command and ignores the end of sessions.
@@ -386,7 +392,7 @@ pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnM
     move |_, call| match (call, execute.take()) {
         (Call::Execute(.., command), Some(execute)) => execute(command),
         (Call::Execute(..), None) => unreachable!("an entry has one command"),
-        (Call::Ended(_) | Call::Note(_), unused) => {
+        (Call::Ended(_) | Call::Control(_), unused) => {
             execute = unused;
             Bytes::new()
         }
@@ -466,7 +472,7 @@ impl Sessions {
         execute: impl FnOnce(&[u8]) -> Bytes,
         order: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        self.apply_by(metadata::FEATURE_LEVEL_FIRST, (at, entry), commands_only(execute), order)
+        self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), order)
     }
 
     /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `call`,
@@ -474,7 +480,8 @@ impl Sessions {
     pub(crate) fn apply_by(
         &mut self,
         level: u16,
-        (at, entry): (Position, &[u8]),
+        at: Position,
+        entry: &[u8],
         mut call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
         order: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
@@ -485,7 +492,7 @@ impl Sessions {
         | Record::List(time, ..)
         | Record::Metadata(time, _)
         | Record::Time(time)
-        | Record::Note(time, _)) = record;
+        | Record::Control(time, _)) = record;
         self.pass(time, level, &mut call);
         let (now, caller) = (self.time, stamp.as_ref().map(|stamp| &stamp.caller));
         match record {
@@ -498,8 +505,8 @@ impl Sessions {
             Record::Once(_, ticket, _) if stamp.is_some_and(|stamp| !self.allows(&stamp, &ticket)) => {
                 Applied::Expired
             }
-            Record::Once(_, ticket, command) => self.once(at, (ticket, caller), level, command, &mut call),
-            Record::Open(_, lifetime) => self.open((at.index, caller), lifetime, level, &mut call),
+            Record::Once(_, ticket, command) => self.once(at, ticket, caller, level, command, &mut call),
+            Record::Open(_, lifetime) => self.open(at.index, caller, lifetime, level, &mut call),
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
                 let command = command.into_owned();
@@ -507,8 +514,8 @@ impl Sessions {
                 Applied::Metadata(Box::new(Ordered { at, command, answer, deltas, length: entry.len() }))
             }
             Record::Time(_) => Applied::Answered { at, answer: Bytes::new(), is_new: false },
-            Record::Note(_, note) => {
-                call(now, Call::Note(&note));
+            Record::Control(_, control) => {
+                call(now, Call::Control(&control));
                 Applied::Answered { at, answer: Bytes::new(), is_new: false }
             }
         }
@@ -517,7 +524,8 @@ impl Sessions {
     fn once(
         &mut self,
         at: Position,
-        (ticket, caller): (Ticket, Option<&Principal>),
+        ticket: Ticket,
+        caller: Option<&Principal>,
         level: u16,
         command: &[u8],
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -538,7 +546,7 @@ impl Sessions {
         }
         if only_renews {
             if level >= SESSIONS_END && ticket.number == Ticket::END {
-                self.end((ends, ticket.session), level, call);
+                self.end(ends, ticket.session, level, call);
             }
             return Applied::Answered { at, answer: Bytes::new(), is_new: false };
         }
@@ -555,7 +563,8 @@ impl Sessions {
 
     fn open(
         &mut self,
-        (id, owner): (LogIndex, Option<&Principal>),
+        id: LogIndex,
+        owner: Option<&Principal>,
         lifetime: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -592,14 +601,15 @@ impl Sessions {
     /// Removes the session that expires first.
     fn end_next(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         let next = self.by_end.iter().next().map(|(next, ())| *next);
-        if let Some(next) = next {
-            self.end(next, level, call);
+        if let Some((ends, id)) = next {
+            self.end(ends, id, level, call);
         }
     }
 
     fn end(
         &mut self,
-        (ends, id): (ClusterTime, LogIndex),
+        ends: ClusterTime,
+        id: LogIndex,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {

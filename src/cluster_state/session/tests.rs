@@ -187,14 +187,15 @@ impl Leases {
         let learned = &mut self.learned;
         self.sessions.apply_by(
             self.level,
-            (at, entry),
+            at,
+            entry,
             |_, call| {
                 let (news, answer) = match call {
                     Call::Ended(session) => (MachineCall::Ended(session), ""),
                     Call::Execute(session, _, command) => {
                         (MachineCall::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
-                    Call::Note(_) => unreachable!("no test of sessions appends one"),
+                    Call::Control(_) => unreachable!("no test of sessions appends one"),
                 };
                 learned.push(news);
                 Bytes::from(answer)

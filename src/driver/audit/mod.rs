@@ -67,9 +67,9 @@ struct Window {
 
 /// The rate limits of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Audit(Mutex<BTreeMap<(Option<Principal>, Kind), Window>>);
+pub(crate) struct AuditLog(Mutex<BTreeMap<(Option<Principal>, Kind), Window>>);
 
-impl Audit {
+impl AuditLog {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.
     fn admit(&self, caller: Option<Principal>, kind: Kind) -> Option<u64> {
         let (now, mut windows) = (Instant::now(), lock(&self.0));
@@ -80,7 +80,8 @@ impl Audit {
         let window = windows.entry((caller.filter(|_| has_room), kind));
         let window = window.or_insert(Window { ends: now, written: 0, suppressed: 0 });
         if window.ends <= now {
-            (window.ends, window.written) = (now + PERIOD, 0);
+            window.ends = now + PERIOD;
+            window.written = 0;
         }
         if window.written >= kind.limit() {
             window.suppressed += 1;
@@ -96,7 +97,7 @@ impl Audit {
         if let Some(suppressed) =
             self.admit(None, if result.is_ok() { Kind::Privileged } else { Kind::Refusal })
         {
-            write((None, Some(address)), request, result, suppressed);
+            write(None, Some(address), request, result, suppressed);
         }
     }
 
@@ -105,14 +106,15 @@ impl Audit {
         let sender = Sender::from(Caller::Node(from));
         if let Some(suppressed) = self.admit(Some(sender.principal), Kind::Message) {
             let result = "it is removed, revoked, or not known to be a member";
-            write((Some(&sender), None), "send a message", Err(result), suppressed);
+            write(Some(&sender), None, "send a message", Err(result), suppressed);
         }
     }
 }
 
 /// Writes an event. An error is a refusal. The sender is `None` for a peer that has not proved a name.
 pub(crate) fn write(
-    (sender, address): (Option<&Sender>, Option<SocketAddr>),
+    sender: Option<&Sender>,
+    address: Option<SocketAddr>,
     request: &str,
     result: Result<&str, &str>,
     suppressed: u64,
@@ -154,7 +156,7 @@ fn text(bytes_max: usize, value: impl fmt::Display) -> String {
 /// Where requests come from.
 #[derive(Debug)]
 pub(crate) struct Source {
-    pub(super) audit: Arc<Audit>,
+    pub(super) audit: Arc<AuditLog>,
     pub(super) sender: Sender,
     /// `None` for the process of the node.
     pub(super) address: Option<SocketAddr>,
@@ -205,7 +207,7 @@ impl Audited {
     fn write(&self, kind: Kind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
         if let Some(suppressed) = audit.admit(Some(sender.principal), kind) {
-            write((Some(sender), *address), &self.request, result, suppressed);
+            write(Some(sender), *address, &self.request, result, suppressed);
         }
     }
 }
@@ -313,13 +315,13 @@ fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             ("read the joins".into(), Logged::Nothing)
         }
-        NodeRequest::Enroll(order) => (describe_enrollment(order).into(), Logged::Enrollment),
+        NodeRequest::Enroll(request) => (describe_enrollment(request).into(), Logged::Enrollment),
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "no caller may send the others")]
-fn describe_enrollment(order: EnrollmentRequest) -> String {
-    match order {
+fn describe_enrollment(request: EnrollmentRequest) -> String {
+    match request {
         EnrollmentRequest::Change(Change::Create { key, uses, lifetime, .. }) => {
             format!("create token {} for {uses} nodes and {} s", token_id(&key), lifetime.as_secs())
         }

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_suppresses_only_the_refusals_of_its_caller_and_is_counted() {
-    let audit = Audit::default();
+    let audit = AuditLog::default();
     let [flood, other] = ["flood.client", "other.client"].map(|name| name.parse().ok());
     assert_eq!((0..250).filter_map(|_| audit.admit(flood, Kind::Refusal)).count(), 100);
     assert_eq!([audit.admit(other, Kind::Refusal), audit.admit(flood, Kind::Privileged)], [Some(0); 2]);
@@ -14,7 +14,7 @@ async fn a_flood_suppresses_only_the_refusals_of_its_caller_and_is_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn many_callers_use_bounded_memory() {
-    let audit = Audit::default();
+    let audit = AuditLog::default();
     let callers = (0..2 * WINDOWS_MAX).map(|number| format!("{number}.client").parse().ok());
     assert_eq!(callers.filter_map(|caller| audit.admit(caller, Kind::Refusal)).count(), WINDOWS_MAX + 100);
     assert_eq!(audit.0.lock().unwrap().len(), WINDOWS_MAX + 1);

@@ -96,7 +96,9 @@ impl Watched {
     fn answers_after(&mut self, seconds: u64) -> Vec<(&'static str, Bytes)> {
         self.cluster.pass(Duration::from_secs(seconds));
         self.held.settle(self.cluster.nodes.get_mut(&1).unwrap(), self.cluster.now);
-        self.held.take_due().into_iter().for_each(|input| self.input(input));
+        for input in self.held.take_due() {
+            self.input(input);
+        }
         core::mem::take(&mut self.answered)
     }
 
@@ -133,7 +135,9 @@ fn key_change_releases_only_matching_queries() {
 fn many_watchers_are_answered_in_batches_without_missing_a_change() {
     let mut world = Watched::new(false);
     let after = world.put("a");
-    (0..2500).for_each(|_| world.watch("a", Range::key("a"), after));
+    for _ in 0..2500 {
+        world.watch("a", Range::key("a"), after);
+    }
     world.put("a");
     assert_eq!(world.changes_after(0), vec![("a", 1); 1000]);
     assert_eq!(world.held.deadline(), Some(Instant::ORIGIN));
@@ -148,7 +152,9 @@ fn queries_of_a_state_machine_next_to_the_store_wake_only_for_their_keys() {
     for mut world in [false, true].map(Watched::new) {
         let after = world.put("a");
         world.watch("store", Range::key("a"), after);
-        ["a", "b"].into_iter().for_each(|key| world.ask(key, Typed::<Touched>::query_of(&key.to_owned())));
+        for key in ["a", "b"] {
+            world.ask(key, Typed::<Touched>::query_of(&key.to_owned()));
+        }
         let woken = |world: &mut Watched| {
             world.answers_after(0).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };

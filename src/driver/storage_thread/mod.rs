@@ -71,8 +71,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn push(&mut self, order: StorageCommand) {
-        match order {
+    fn push(&mut self, command: StorageCommand) {
+        match command {
             StorageCommand::Read(id, read) => self.reads.push_back((self.begun, id, read)),
             write @ (StorageCommand::Write(_)
             | StorageCommand::Save(_)
@@ -134,8 +134,8 @@ impl StorageThread {
         Ok((StorageThread(shared), gone))
     }
 
-    pub(super) fn order(&self, order: StorageCommand) {
-        self.0.state().push(order);
+    pub(super) fn send(&self, command: StorageCommand) {
+        self.0.state().push(command);
         self.0.has_changed.notify_one();
     }
 
@@ -162,9 +162,9 @@ impl Drop for StorageThread {
 }
 
 impl State {
-    fn push(&mut self, order: StorageCommand) {
+    fn push(&mut self, command: StorageCommand) {
         if !self.has_panicked {
-            self.queue.push(order);
+            self.queue.push(command);
         }
     }
 
@@ -218,15 +218,16 @@ impl Shared {
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
     fn step(&self, mut state: MutexGuard<'_, State>) -> Option<Completion> {
-        let (mut store, order) = (state.store.take()?, state.queue.take());
+        let (mut store, command) = (state.store.take()?, state.queue.take());
         drop(state);
         let done = catch_unwind(AssertUnwindSafe(move || {
-            let completion = store.perform(order);
+            let completion = store.perform(command);
             (Store { used_at: Instant::now(), ..store }, completion)
         }));
         let mut state = self.state();
         let Ok((store, completion)) = done else {
-            (state.has_panicked, state.queue) = (true, Queue::default());
+            state.has_panicked = true;
+            state.queue = Queue::default();
             return None;
         };
         state.store = Some(store);
@@ -256,9 +257,9 @@ struct Store {
 
 impl Store {
     /// Performs an operation, or a step of maintenance if there is none.
-    fn perform(&mut self, order: Option<StorageCommand>) -> Option<Completion> {
+    fn perform(&mut self, command: Option<StorageCommand>) -> Option<Completion> {
         let Store { storage, tidiness, slow_writes, .. } = self;
-        match order {
+        match command {
             Some(StorageCommand::Write(batch)) => {
                 let began = Instant::now();
                 let written = tidiness.clone().and_then(|_| storage.write(&batch));

@@ -70,7 +70,9 @@ impl Blocks {
         let Blocks { mut full, current, mut free, .. } = self;
         full.push(current);
         full.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
-        full.iter_mut().for_each(Vec::clear);
+        for vec in full.iter_mut() {
+            vec.clear();
+        }
         free.append(&mut full);
         let current = free.pop().unwrap_or_default();
         Blocks { full, current, free, length: 0 }
@@ -198,7 +200,9 @@ impl Ring {
         self.said(node);
         let released = self.take_released(node);
         let Some(newer) = &mut self.newer else {
-            (self.newer, self.is_settled, self.begins_anew) = (begin(node), true, false);
+            self.newer = begin(node);
+            self.is_settled = true;
+            self.begins_anew = false;
             return;
         };
         if !core::mem::replace(&mut self.is_settled, true) {
@@ -210,7 +214,8 @@ impl Ring {
             let has_turned = self.turn(node);
             if !has_turned && length > self.bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
-                (self.older, self.newer) = (None, None);
+                self.older = None;
+                self.newer = None;
             }
         }
         let room = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
@@ -335,7 +340,8 @@ impl Iterator for Steps {
 
     fn next(&mut self) -> Option<Step> {
         while self.read == self.block.len() {
-            (self.block, self.read) = (self.blocks.next()?, 0);
+            self.block = self.blocks.next()?;
+            self.read = 0;
         }
         let rest = &self.block[self.read..];
         let read = codec::decode_prefix::<StoredStep<'_>>(rest);

@@ -68,7 +68,9 @@ fn cluster(payloads: Payloads) -> Cluster<KeyValue, Recording> {
     let ring = Ring::new(RING_BYTES, payloads, Key::draw(&mut Seed::new(1).stream("key", 0)));
     let limits = Limits { snapshot_entries: 2, retained_entries: 2, ..Limits::default() };
     let mut cluster = Cluster::new(3, limits, Recording { ring, input: None, saved: Vec::new() });
-    (1..=3).for_each(|node| cluster.start(node, KeyValue::default()).unwrap());
+    for node in 1..=3 {
+        cluster.start(node, KeyValue::default()).unwrap();
+    }
     cluster.pass(Duration::from_secs(10));
     cluster
 }
@@ -117,8 +119,12 @@ fn the_parts_of_a_received_snapshot_are_not_kept_beside_it() {
     cluster.stop(3);
     cluster.observer.ring.take(Reason::Asked);
     cluster.pass(Duration::from_secs(10));
-    (0..8).for_each(|key| put(&mut cluster, key, RING_BYTES / 2));
-    (0..8).for_each(|_| put(&mut cluster, 8, 1));
+    for key in 0..8 {
+        put(&mut cluster, key, RING_BYTES / 2);
+    }
+    for _ in 0..8 {
+        put(&mut cluster, 8, 1);
+    }
     cluster.start(3, KeyValue::default()).unwrap();
     cluster.pass(Duration::from_secs(10));
     assert_eq!(cluster.nodes[&3].status().stats.snapshots_installed, 1);

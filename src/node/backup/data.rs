@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::{Archive, Replica};
+use crate::application::state_machine::CallError;
+use crate::application::state_machine::stored::{Archive, DatabaseHandle};
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::formation::FormationState;
@@ -78,13 +79,13 @@ impl Export {
     /// Starts over, with a view of the database and its journal after the snapshot.
     pub(in crate::node) fn open(
         &mut self,
-        replica: Option<&Replica>,
+        database: Option<&DatabaseHandle>,
         snapshot: LogIndex,
     ) -> (ExportResult, Bytes) {
         *self = Export::default();
-        match replica.map(|replica| replica.archive_after(snapshot)) {
+        match database.map(|database| database.archive_after(snapshot)) {
             Some(Ok(None)) => return (ExportResult::NotNow, Bytes::new()),
-            Some(Err(reason)) => return (ExportResult::Failed, reason.into()),
+            Some(Err(error)) => return (ExportResult::Failed, error.message.into()),
             Some(Ok(archive)) => self.database = archive,
             None => {}
         }
@@ -92,21 +93,25 @@ impl Export {
     }
 
     pub(in crate::node) fn pin(&mut self, snapshot: Bytes, entries: CommittedEntries) {
-        (self.snapshot, self.entries, self.next) = (snapshot, Some(entries), Some(0));
+        self.snapshot = snapshot;
+        self.entries = Some(entries);
+        self.next = Some(0);
     }
 
     /// Returns a fragment of about `bytes` bytes. A part has several only if one entry, row or call is larger.
     pub(in crate::node) fn read(&mut self, number: u64, bytes: usize) -> (ExportResult, Bytes) {
         if self.next == Some(number) {
-            let fragment =
-                self.next_fragment(bytes).unwrap_or_else(|reason| (ExportResult::Failed, reason.into()));
-            (self.next, self.last) = (Some(number + 1), Some(fragment));
+            let fragment = self
+                .next_fragment(bytes)
+                .unwrap_or_else(|error| (ExportResult::Failed, error.message.into()));
+            self.next = Some(number + 1);
+            self.last = Some(fragment);
         }
         let last = self.last.clone().filter(|_| self.next == number.checked_add(1));
         last.unwrap_or((ExportResult::Released, Bytes::new()))
     }
 
-    fn next_fragment(&mut self, bytes: usize) -> Result<(ExportResult, Bytes), String> {
+    fn next_fragment(&mut self, bytes: usize) -> Result<(ExportResult, Bytes), CallError> {
         if self.unsent.is_empty() {
             let Some(part) = self.next_part(bytes)? else {
                 return Ok((ExportResult::Complete, Bytes::new()));
@@ -117,7 +122,7 @@ impl Export {
         Ok((ExportResult::Fragment { ends_part: self.unsent.is_empty() }, fragment))
     }
 
-    fn next_part(&mut self, bytes: usize) -> Result<Option<StatePart>, String> {
+    fn next_part(&mut self, bytes: usize) -> Result<Option<StatePart>, CallError> {
         if !self.snapshot.is_empty() {
             return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(self.snapshot.len().min(bytes)))));
         }

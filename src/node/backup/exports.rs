@@ -94,8 +94,8 @@ impl Exports {
             return cx.refuse_request(id, Rejection::Busy);
         };
         self.0.insert(key, Session { snapshot, includes, waiting: Some(id), used: cx.now });
-        let replica = cx.jobs.replica.clone();
-        run(cx, key, move |export| export.open(replica.as_ref(), snapshot.index));
+        let database = cx.jobs.database.clone();
+        run(cx, key, move |export| export.open(database.as_ref(), snapshot.index));
     }
 
     /// Answers the request for which a job has run.
@@ -190,6 +190,8 @@ impl Part for Exports {
 
     fn handle_halt(&mut self, cx: &mut Context) {
         let waiting = self.0.values_mut().filter_map(|session| session.waiting.take());
-        waiting.for_each(|id| cx.refuse_request(id, Rejection::Halted));
+        for id in waiting {
+            cx.refuse_request(id, Rejection::Halted);
+        }
     }
 }

@@ -45,7 +45,7 @@ pub(super) enum Tagged {
     NoAnswer,
     AwaitApplied(LogIndex),
     /// The data is the next request of a state transfer.
-    DatabaseChecked(Option<Report>),
+    DatabaseMaintained(Option<Report>),
     /// The data is the piece.
     PieceRead(NodeId),
     /// The data is the error.

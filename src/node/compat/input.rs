@@ -6,7 +6,7 @@ use crate::application::access::Sender;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::time::Instant;
 use crate::node::protocol::job::{JobId, JobResult};
-use crate::node::protocol::{Inbound, LocalInput, Requester, StoreResult};
+use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
 use crate::node::{Caller, Input, Request};
 use crate::partition::upkeep::UpkeepResult;
 
@@ -15,34 +15,34 @@ const UPKEEP: u64 = u64::MAX;
 const SENDER: u64 = u64::MAX - 1;
 
 /// Decodes an input of the node `own`.
-pub(in crate::node) fn decode(input: Input, own: NodeId) -> Inbound {
-    let store = |result| Inbound::Local(LocalInput::Store(result));
+pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
+    let store = |result| Incoming::Local(LocalInput::Store(result));
     match input {
         Input::Message { from, message } => {
-            Inbound::Message { from, message: message::decode(from, message) }
+            Incoming::Message { from, message: message::decode(from, message) }
         }
         Input::Request { id, from, request } => {
-            if let Some(inbound) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
-                return inbound;
+            if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
+                return incoming;
             }
             if from == Caller::Node(own)
                 && let Request::QueryStale { query } = &request
                 && let Some((Tagged::Again(seen, sender), bytes)) = Tagged::decode_with_data(query)
             {
-                return Inbound::Local(LocalInput::Again(id, seen, sender.into(), bytes));
+                return Incoming::Local(LocalInput::Again(id, seen, sender.into(), bytes));
             }
-            Inbound::Request { id, from: Requester::Role(from), request: request.into() }
+            Incoming::Request { id, from: Requester::Role(from), request: request.into() }
         }
-        Input::Link { name, state } => Inbound::Local(LocalInput::Link { name, state }),
-        Input::Unreachable(node) => Inbound::Local(LocalInput::Unreachable(node)),
-        Input::WallClock(wall) => Inbound::Local(LocalInput::WallClock(wall)),
-        Input::Gossip(input) => Inbound::Local(LocalInput::Gossip(input)),
-        Input::Leave => Inbound::Local(LocalInput::Leave),
+        Input::Link { name, state } => Incoming::Local(LocalInput::Link { name, state }),
+        Input::Unreachable(node) => Incoming::Local(LocalInput::Unreachable(node)),
+        Input::WallClock(wall) => Incoming::Local(LocalInput::WallClock(wall)),
+        Input::Gossip(input) => Incoming::Local(LocalInput::Gossip(input)),
+        Input::Leave => Incoming::Local(LocalInput::Leave),
         Input::Written(id) => store(StoreResult::Written(id)),
         Input::WriteFailed { id, reason } => store(StoreResult::WriteFailed { id, reason }),
         Input::Read { id, batches } => store(StoreResult::Read { reader: id.into(), batches }),
         Input::ReadFailed { id, reason } => store(StoreResult::ReadFailed { reader: id.into(), reason }),
-        Input::SnapshotBuilt(state) => Inbound::JobDone(JobResult::SnapshotBuilt(state)),
+        Input::SnapshotBuilt(state) => Incoming::JobDone(JobResult::SnapshotBuilt(state)),
         Input::SnapshotSaved => store(StoreResult::SnapshotSaved),
         Input::SnapshotFailed { reason } => store(StoreResult::SnapshotFailed { reason }),
     }
@@ -56,17 +56,17 @@ pub(in crate::node) fn request_id(input: &Input) -> Option<RequestId> {
 
 /// Decodes a request with an ID that no driver assigns to a caller.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is an input of the driver")]
-fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Option<Inbound> {
+fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Option<Incoming> {
     if let Some(sender) = announced(job, request) {
-        return Some(Inbound::Local(LocalInput::Sender(sender.into())));
+        return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
     if from != Caller::Node(own) {
         return None;
     }
     if let Some(result) = job::decode(job, request) {
-        return Some(Inbound::JobDone(result));
+        return Some(Incoming::JobDone(result));
     }
-    Some(Inbound::Local(LocalInput::Store(match tagged_in(request)? {
+    Some(Incoming::Local(LocalInput::Store(match tagged_in(request)? {
         Tagged::RoomIsBack => StoreResult::RoomIsBack,
         Tagged::Upkeep(result) => StoreResult::Upkeep(result),
         _ => return None,

@@ -30,8 +30,8 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             FrozenOutcome::NotRun => (job, plain(Tagged::NoAnswer)),
         },
         JobResult::Audited(digest) => (other, plain(Tagged::Audited(digest))),
-        JobResult::DatabaseChecked { report, request } => {
-            (other, with_data(Tagged::DatabaseChecked(report), &request))
+        JobResult::DatabaseMaintained { report, request } => {
+            (other, with_data(Tagged::DatabaseMaintained(report), &request))
         }
         JobResult::PieceRead { to, piece } => (other, with_data(Tagged::PieceRead(to), &piece)),
         JobResult::DatabaseFailed(reason) => (other, with_data(Tagged::DatabaseFailed, reason.as_bytes())),
@@ -74,7 +74,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
     if let Some((tagged, data)) = Tagged::decode_with_data(bytes) {
         return Some(match tagged {
             Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::Failed(text(&data)) },
-            Tagged::DatabaseChecked(report) => JobResult::DatabaseChecked { report, request: data },
+            Tagged::DatabaseMaintained(report) => JobResult::DatabaseMaintained { report, request: data },
             Tagged::PieceRead(to) => JobResult::PieceRead { to, piece: data },
             Tagged::DatabaseFailed => JobResult::DatabaseFailed(text(&data)),
             Tagged::Exported(key, result) => JobResult::Exported { key, result, data },

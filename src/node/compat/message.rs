@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::envelope::{self, Tagged};
-use super::note::Note;
+use super::extension::Extension;
 use super::{records, token};
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::cluster_state::session::Proposal;
@@ -31,7 +31,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
             PeerMessage::Forwards { term, proposals: attach_senders(wanted) }
         }
         Message::Forwarded { call, reply } if call.node == from => {
-            decode_notes(call.boot, &reply).unwrap_or(PeerMessage::Unknown)
+            decode_extensions(call.boot, &reply).unwrap_or(PeerMessage::Unknown)
         }
         Message::Forwarded { call, reply } => PeerMessage::Forwarded { call, reply },
         Message::Transfer(message) => match decode_state_message(&message) {
@@ -89,18 +89,19 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
         PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks }) => {
-            let notes =
-                [Note::Introduction { rules, asks }].into_iter().chain(initial_state.map(Note::InitialState));
-            encode_notes(CallId { boot, ..no_call }, at, notes)
+            let extensions = [Extension::Introduction { rules, asks }]
+                .into_iter()
+                .chain(initial_state.map(Extension::InitialState));
+            encode_extensions(CallId { boot, ..no_call }, at, extensions)
         }
-        PeerMessage::Behind => encode_notes(no_call, at, [Note::Behind]),
+        PeerMessage::Behind => encode_extensions(no_call, at, [Extension::Behind]),
         PeerMessage::OlderCluster { node, is_final } => {
-            encode_notes(no_call, at, [Note::OlderCluster { node, is_final }])
+            encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
-            encode_notes(no_call, applied, [Note::ClusterAge { time, node, listing }])
+            encode_extensions(no_call, applied, [Extension::ClusterAge { time, node, listing }])
         }
-        PeerMessage::Unknown => encode_notes(no_call, at, []),
+        PeerMessage::Unknown => encode_extensions(no_call, at, []),
     }
 }
 
@@ -120,23 +121,25 @@ impl Message {
     }
 }
 
-fn encode_notes(call: CallId, at: Position, notes: impl IntoIterator<Item = Note>) -> Message {
-    let entries = notes.into_iter().map(|note| Entry { at, content: Content::Command(note.encode()) });
+fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<Item = Extension>) -> Message {
+    let entries =
+        extensions.into_iter().map(|extension| Entry { at, content: Content::Command(extension.encode()) });
     Message::Forwarded { call, reply: Box::new(Reply::Entries(entries.collect())) }
 }
 
-fn decode_notes(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
+fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     let Reply::Entries(entries) = reply else { return None };
-    let note = |place: usize| Note::decode(entries.get(place)?.command()?);
-    Some(match note(0)? {
-        Note::Introduction { rules, asks } => {
-            let initial_state = if let Some(Note::InitialState(hash)) = note(1) { Some(hash) } else { None };
+    let extension = |place: usize| Extension::decode(entries.get(place)?.command()?);
+    Some(match extension(0)? {
+        Extension::Introduction { rules, asks } => {
+            let initial_state =
+                if let Some(Extension::InitialState(hash)) = extension(1) { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks })
         }
-        Note::InitialState(_) => return None,
-        Note::Behind => PeerMessage::Behind,
-        Note::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
-        Note::ClusterAge { time, listing, .. } => {
+        Extension::InitialState(_) => return None,
+        Extension::Behind => PeerMessage::Behind,
+        Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
+        Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }
         }
     })

@@ -23,7 +23,7 @@
 //! | a request | `NodeRequest` | `envelope::Tagged` | replies with nothing, so decoding its reply fails |
 //! | an input of the driver, or the result of a job | `LocalInput`, `JobResult` | the same | never sees it |
 //! | a reply | `NodeReply` | `envelope::encode` | never asks for it |
-//! | a message | `PeerMessage` | `note::Note` | drops it |
+//! | a message | `PeerMessage` | `extension::Extension` | drops it |
 //!
 //! A field of [`Health`](super::Health) goes last in `health`, and a [`Rejection`](super::Rejection) gets a prefix in
 //! `rejection`. A request for records is a question of an exchange. An output is an [`Event`](super::Event) if a driver may
@@ -53,12 +53,12 @@
 
 mod envelope;
 mod exchange;
+mod extension;
 mod health;
 pub(super) mod ids;
 pub(super) mod input;
 pub(super) mod job;
 pub(super) mod message;
-mod note;
 mod records;
 pub(crate) mod redaction;
 pub(crate) mod rejection;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::note::Note;
+use super::extension::Extension;
 use super::{envelope, exchange};
 
 /// Replaces the user data in a command, a query or an answer by `fill`, and keeps what the node reads.
@@ -20,5 +20,5 @@ pub(crate) fn keeps_head(bytes: &[u8]) -> bool {
 
 /// Redacts the content of an entry that carries a message. Returns `None` for any other entry.
 pub(crate) fn entry(bytes: &[u8]) -> Option<Bytes> {
-    Note::decode(bytes).map(|note| note.encode())
+    Extension::decode(bytes).map(|extension| extension.encode())
 }

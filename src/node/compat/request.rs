@@ -59,7 +59,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::Executed { .. }
         | Tagged::Audited(_)
         | Tagged::NoAnswer
-        | Tagged::DatabaseChecked(_)
+        | Tagged::DatabaseMaintained(_)
         | Tagged::PieceRead(_)
         | Tagged::DatabaseFailed
         | Tagged::Exported(..)

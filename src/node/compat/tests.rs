@@ -28,7 +28,7 @@ use crate::node::protocol::message::{
     Introduction, PeerMessage, Probe, RepairMessage, RepairRequest, StateMessage,
 };
 use crate::node::protocol::request::{Direction, NodeReply, NodeRequest, RemoteRequest, Submitted};
-use crate::node::protocol::{Inbound, LocalInput, Reader, StoreResult};
+use crate::node::protocol::{Incoming, LocalInput, Reader, StoreResult};
 use crate::node::tests::cluster::{id, name};
 use crate::node::{
     CallId, Caller, Health, Input, Integrity, MachineStatus, Message, NotReady, Notice, Rejection, Reply,
@@ -234,13 +234,13 @@ fn note_of_a_later_release_is_unknown_and_a_known_one_survives_redaction() {
         panic!("no note")
     };
     let Reply::Entries(entries) = &*reply else { panic!("{reply:?}") };
-    let note = entries[0].command().unwrap().clone();
-    assert_eq!(redaction::entry(&note), Some(note.clone()));
+    let extension = entries[0].command().unwrap().clone();
+    assert_eq!(redaction::entry(&extension), Some(extension.clone()));
     let carrying = |bytes: Bytes| {
         let entries = vec![crate::raft::Entry::of_command(Position::default(), bytes)];
         message::decode(id(2), Message::Forwarded { call, reply: Box::new(Reply::Entries(entries)) })
     };
-    assert_eq!(carrying(note), verdict);
+    assert_eq!(carrying(extension), verdict);
     assert_eq!(
         carrying(codec::encode(&(6_u32, ClusterTime::default(), 64_u32)).into()),
         PeerMessage::Unknown
@@ -259,7 +259,7 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ("frozen-failure", frozen(FrozenOutcome::Failed("broken".to_owned()))),
         ("frozen-not-run", frozen(FrozenOutcome::NotRun)),
         ("audited", JobResult::Audited(Some(StateDigest { hash: 11, length: 12, row_bytes: 13 }))),
-        ("database-checked", JobResult::DatabaseChecked { report, request: "request".into() }),
+        ("database-checked", JobResult::DatabaseMaintained { report, request: "request".into() }),
         ("piece-read", JobResult::PieceRead { to: id(2), piece: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),
         ("exported", JobResult::Exported { key: 9, result: ExportResult::Opened, data: "data".into() }),
@@ -274,7 +274,7 @@ fn results_of_jobs_keep_their_bytes() {
     let mut golden = Golden::of("job");
     for (name, result) in job_results() {
         let decoded = input::decode(golden.check(name, &job::encode(result.clone(), id(1))), id(1));
-        assert!(matches!(&decoded, Inbound::JobDone(found) if *found == result), "{name}: {decoded:?}");
+        assert!(matches!(&decoded, Incoming::JobDone(found) if *found == result), "{name}: {decoded:?}");
     }
     golden.finish();
 }
@@ -283,7 +283,7 @@ fn results_of_jobs_keep_their_bytes() {
 fn inputs_of_the_driver_keep_their_bytes() {
     let mut golden = Golden::of("input");
     let mut check = |name, released: Input| {
-        let Inbound::Local(decoded) = input::decode(golden.check(name, &released), id(1)) else {
+        let Incoming::Local(decoded) = input::decode(golden.check(name, &released), id(1)) else {
             panic!("{name}")
         };
         decoded
@@ -324,7 +324,7 @@ fn no_caller_can_send_the_result_of_a_job_or_an_input_of_the_driver() {
             (reserved, Caller::Operator),
         ] {
             let decoded = input::decode(Input::Request { id: number, from, request: request.clone() }, id(1));
-            assert!(matches!(decoded, Inbound::Request { .. }), "{decoded:?}");
+            assert!(matches!(decoded, Incoming::Request { .. }), "{decoded:?}");
         }
     }
 }

@@ -199,7 +199,7 @@ impl Context {
         self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
     }
 
-    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`fetch`](super::snapshots::state_transfer).
+    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`state_transfer`](super::snapshots::state_transfer).
     pub(super) fn skips_to(&self, index: LogIndex) -> bool {
         self.lacks_state && self.applied < index
     }

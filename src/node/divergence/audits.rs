@@ -87,7 +87,8 @@ impl Audits {
 
     /// Notes the estimated size of a database that was opened or fetched. That is no reason to read it all.
     pub(in crate::node) fn note_rows(&mut self, cx: &Context, bytes: u64) {
-        (self.rows, self.began) = (bytes, self.began.or(Some(cx.now)));
+        self.rows = bytes;
+        self.began = self.began.or(Some(cx.now));
     }
 
     /// Returns the size of the state when it was last measured.
@@ -101,7 +102,8 @@ impl Audits {
 
     /// Notes that an audit was applied. Returns whether this node takes part in it.
     pub(in crate::node) fn note_audit(&mut self, cx: &Context) -> bool {
-        (self.began, self.is_wanted) = (Some(cx.now), false);
+        self.began = Some(cx.now);
+        self.is_wanted = false;
         let backlog =
             cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
         backlog <= BACKLOG_MAX && self.last.is_none_or(|last| !last.is_running)
@@ -115,7 +117,8 @@ impl Audits {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;
             read_back::verify(verifier, version, &state)?;
-            let (of_rows, size) = rows.map_or(Ok((0, 0)), |hash| hash()).map_err(RestoreError)?;
+            let (of_rows, size) =
+                rows.map_or(Ok((0, 0)), |hash| hash()).map_err(|error| RestoreError(error.message))?;
             Ok::<_, RestoreError>(StateDigest {
                 hash: xxh3_64(&state) ^ of_rows,
                 length: state.len(),
@@ -129,7 +132,8 @@ impl Audits {
     /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
     pub(in crate::node) fn end(&mut self, cx: &mut Context, found: Option<StateDigest>) -> Option<LogIndex> {
         let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
-        (audit.is_running, audit.ours) = (false, found.map(|digest| digest.hash));
+        audit.is_running = false;
+        audit.ours = found.map(|digest| digest.hash);
         let at = audit.at;
         if let Some(digest) = found {
             self.rows = digest.row_bytes;
@@ -172,7 +176,8 @@ impl Part for Audits {
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.deadline(cx).is_some_and(|due| due <= cx.now) {
-            (self.began, self.is_wanted) = (Some(cx.now), false);
+            self.began = Some(cx.now);
+            self.is_wanted = false;
             cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
         }
     }

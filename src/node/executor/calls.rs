@@ -5,8 +5,9 @@ use core::time::Duration;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::application::state_machine::CallError;
 use crate::application::state_machine::{
-    ApplyError, Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
+    Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
 };
 use crate::base::effort;
 use crate::base::id::LogIndex;
@@ -19,18 +20,18 @@ pub(in crate::node) fn change(
     machine: &mut impl StateMachine,
     context: &Context,
     effect: Effect<'_>,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, CallError> {
     let perform = || machine.recorded_change().map_or_else(|| effect.perform(context, machine), Ok);
-    let answer = catch_panic(perform)?.map_err(ApplyError::into_message)?;
+    let answer = catch_panic(perform)?.map_err(|error| CallError::new(error.into_message()))?;
     // Only a command can return the error of a database.
     let stored = machine.stored().filter(|_| !matches!(effect, Effect::Command(_)));
-    stored.map_or(Ok(()), |stored| stored.replica().check_failure()).map(|()| answer)
+    stored.map_or(Ok(()), |stored| stored.handle().check_failure()).map(|()| answer)
 }
 
 /// What has changed in a state machine while it applied some entries.
 pub(in crate::node) struct Progress {
     /// Its next deadline, or the message of a panic.
-    pub(in crate::node) deadline: Result<Option<Duration>, String>,
+    pub(in crate::node) deadline: Result<Option<Duration>, CallError>,
     /// The keys that have changed, if they were wanted and are known.
     pub(in crate::node) keys: Option<Vec<Bytes>>,
 }
@@ -59,7 +60,7 @@ pub(in crate::node) enum QueryOutcome {
     /// This work computes its answer.
     Later(Frozen),
     /// It panicked, with this message.
-    Panicked(String),
+    Panicked(CallError),
 }
 
 pub(in crate::node) fn query(
@@ -103,8 +104,8 @@ pub(in crate::node) struct HashOutcome {
     pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
 }
 
-pub(in crate::node) fn examine(machine: &impl StateMachine, examination: HashOptions) -> HashOutcome {
-    let HashOptions { version, bytes_max, if_small, if_unknown } = examination;
+pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: HashOptions) -> HashOutcome {
+    let HashOptions { version, bytes_max, if_small, if_unknown } = hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
     let mut length = None;
     if !is_large.map_or(if_unknown, |is_large| if_small && !is_large) {
@@ -138,13 +139,14 @@ pub(in crate::node) enum Unrestored {
     /// The state is unchanged.
     Error(RestoreError),
     /// The state machine panicked with this message, so its state is undefined.
-    Panic(String),
+    Panic(CallError),
 }
 
 /// Replaces the state. The initial snapshot of a cluster is unverified, and need not be readable if it equals the state.
 pub(in crate::node) fn restore(
     machine: &mut impl StateMachine,
-    (version, state): (u16, &[u8]),
+    version: u16,
+    state: &[u8],
     is_initial: bool,
 ) -> Result<(), Unrestored> {
     let restored = catch_panic(|| machine.restore_as(version, state)).map_err(Unrestored::Panic)?;

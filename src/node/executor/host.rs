@@ -15,6 +15,7 @@ use super::calls::{self, HashOptions, HashOutcome, QueryOutcome, Services, Unres
 use super::loan::{Lend, ReturnSlot, lend};
 use super::task::{self, Results, Task};
 use crate::application::access::{Authorizer, Denial, Permissions};
+use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
@@ -42,11 +43,11 @@ pub(in crate::node) enum ClientPayload<'a> {
 pub(in crate::node) struct Host<S> {
     /// Empty while the state machine is lent.
     machine: OnceCell<S>,
-    shelf: Arc<ReturnSlot<S>>,
+    return_slot: Arc<ReturnSlot<S>>,
     lend: Option<Lend<S>>,
     /// It stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
-    /// Whether a task was made of the order in progress.
+    /// Whether a task was made of the task in progress.
     is_taken: bool,
     results: Results,
     /// Whether the state has changed since its progress was last asked for.
@@ -65,7 +66,7 @@ impl<S> Host<S> {
     pub(in crate::node) fn new(machine: S) -> Host<S> {
         Host {
             machine: machine.into(),
-            shelf: Arc::default(),
+            return_slot: Arc::default(),
             lend: None,
             authorizer: OnceCell::new(),
             is_taken: false,
@@ -81,7 +82,7 @@ impl<S> Host<S> {
 
     /// Returns the state machine. If it is lent, this waits for the end of the job.
     pub(in crate::node) fn get(&self) -> &S {
-        self.machine.get_or_init(|| self.shelf.take_machine())
+        self.machine.get_or_init(|| self.return_slot.take_machine())
     }
 
     pub(in crate::node) fn get_mut(&mut self) -> &mut S {
@@ -129,14 +130,15 @@ impl<S: StateMachine> Host<S> {
     pub(in crate::node) fn lend(&mut self, task: Task) -> Option<Work> {
         let (lend, machine) = (self.lend?, self.machine.take()?);
         self.is_taken = true;
-        Some(lend(machine, Arc::clone(&self.shelf), task))
+        Some(lend(machine, Arc::clone(&self.return_slot), task))
     }
 
-    /// Carries out a task on this thread. Returns the number of its entries or inquiries that are done.
-    pub(in crate::node) fn run(&mut self, task: Task, goes_on: &mut dyn FnMut() -> bool) -> usize {
+    /// Carries out a task on this thread. Returns the number of its entries or read-only calls that are done.
+    pub(in crate::node) fn run(&mut self, task: Task, continues: &mut dyn FnMut() -> bool) -> usize {
         let mut results = Results::default();
-        let count = task.run(self.get_mut(), &mut results, goes_on);
-        (self.results, self.is_taken) = (results, true);
+        let count = task.run(self.get_mut(), &mut results, continues);
+        self.results = results;
+        self.is_taken = true;
         count
     }
 
@@ -144,7 +146,7 @@ impl<S: StateMachine> Host<S> {
     pub(in crate::node) fn take_back(&mut self) {
         if core::mem::take(&mut self.is_taken) && self.lend.is_some() {
             self.get();
-            self.results = self.shelf.take_results();
+            self.results = self.return_slot.take_results();
         }
     }
 
@@ -153,13 +155,17 @@ impl<S: StateMachine> Host<S> {
         core::mem::take(&mut self.results)
     }
 
-    pub(in crate::node) fn change(&mut self, context: &Context, effect: Effect<'_>) -> Result<Bytes, String> {
+    pub(in crate::node) fn change(
+        &mut self,
+        context: &Context,
+        effect: Effect<'_>,
+    ) -> Result<Bytes, CallError> {
         self.has_changed = true;
         let result = self.results.changed.pop_front();
         let result = result.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
         match &result {
             Ok(answer) => self.tap.answer(answer),
-            Err(message) => self.tap.failure(message),
+            Err(error) => self.tap.failure(&error.message),
         }
         result
     }
@@ -170,7 +176,10 @@ impl<S: StateMachine> Host<S> {
     }
 
     /// Returns the next deadline of the state machine, if its state has changed after an index.
-    pub(in crate::node) fn progress(&mut self, after: LogIndex) -> Option<Result<Option<Duration>, String>> {
+    pub(in crate::node) fn progress(
+        &mut self,
+        after: LogIndex,
+    ) -> Option<Result<Option<Duration>, CallError>> {
         if !core::mem::take(&mut self.has_changed) {
             return None;
         }
@@ -180,7 +189,7 @@ impl<S: StateMachine> Host<S> {
         self.signals.extend(self.watched(after).map(|after| Signal::Changed { after, keys: progress.keys }));
         match &progress.deadline {
             Ok(deadline) => self.tap.deadline(*deadline),
-            Err(message) => self.tap.failure(message),
+            Err(error) => self.tap.failure(&error.message),
         }
         Some(progress.deadline)
     }
@@ -192,7 +201,8 @@ impl<S: StateMachine> Host<S> {
     /// Runs a query. For one that waits, it returns an empty answer.
     pub(in crate::node) fn query(
         &mut self,
-        (id, query): (RequestId, &Query),
+        id: RequestId,
+        query: &Query,
         context: &QueryContext,
         runs_jobs: bool,
     ) -> QueryOutcome {
@@ -203,7 +213,7 @@ impl<S: StateMachine> Host<S> {
             QueryOutcome::Answer(answer) => self.tap.answer(answer),
             QueryOutcome::Waits(_) => self.tap.answer(&Bytes::new()),
             QueryOutcome::Later(_) => self.tap.frozen_query(),
-            QueryOutcome::Panicked(message) => self.tap.failure(message),
+            QueryOutcome::Panicked(error) => self.tap.failure(&error.message),
         }
         if let QueryOutcome::Waits(prefix) = &found {
             self.holds.1 = true;
@@ -218,24 +228,24 @@ impl<S: StateMachine> Host<S> {
         grows
     }
 
-    /// Examines the state at a mark. A recording also gets the hash of the answers: that of a disguised replay would differ.
-    pub(in crate::node) fn examine(
+    /// Hashes the state at a mark. A recording also gets the hash of the answers: that of a disguised replay would differ.
+    pub(in crate::node) fn hash_state(
         &mut self,
-        examination: HashOptions,
+        hash_options: HashOptions,
         answers: &mut Option<u64>,
     ) -> HashOutcome {
-        let examined = match (self.results.examined.take(), self.get().recorded_hashes()) {
-            (Some(examined), _) => examined,
+        let hashed = match (self.results.hashed.take(), self.get().recorded_hashes()) {
+            (Some(hashed), _) => hashed,
             // A replay has no state. It returns the recorded result, whatever it is asked to restore.
             (None, Some(hashes)) => {
                 *answers = hashes.answers;
                 HashOutcome { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
             }
-            (None, None) => calls::examine(self.get(), examination),
+            (None, None) => calls::hash_state(self.get(), hash_options),
         };
-        let state = examined.hash.clone().unwrap_or_default();
-        self.tap.hashes(Hashes { answers: *answers, state }, examined.hash.as_ref().err());
-        examined
+        let state = hashed.hash.clone().unwrap_or_default();
+        self.tap.hashes(Hashes { answers: *answers, state }, hashed.hash.as_ref().err());
+        hashed
     }
 
     pub(in crate::node) fn freeze(&mut self) -> calls::Copy {
@@ -283,7 +293,7 @@ impl<S: StateMachine> Host<S> {
         match restored {
             Ok(()) => self.tap.restored(None),
             Err(Unrestored::Error(error)) => self.tap.restored(Some(error)),
-            Err(Unrestored::Panic(message)) => self.tap.restore_panicked(message),
+            Err(Unrestored::Panic(panic)) => self.tap.restore_panicked(&panic.message),
         }
     }
 }

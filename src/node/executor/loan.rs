@@ -37,18 +37,18 @@ impl<S> ReturnSlot<S> {
     }
 }
 
-/// A state machine outside its node. It returns to the shelf when this is dropped.
+/// A state machine outside its node. It returns to its slot when this is dropped.
 struct Loan<S> {
     machine: Option<S>,
     results: Results,
-    shelf: Arc<ReturnSlot<S>>,
+    return_slot: Arc<ReturnSlot<S>>,
 }
 
 impl<S> Drop for Loan<S> {
     fn drop(&mut self) {
         let returned = (self.machine.take(), core::mem::take(&mut self.results));
-        *lock(&self.shelf.returned) = returned;
-        self.shelf.is_filled.notify_one();
+        *lock(&self.return_slot.returned) = returned;
+        self.return_slot.is_filled.notify_one();
     }
 }
 
@@ -58,13 +58,14 @@ pub(super) type Lend<S> = fn(S, Arc<ReturnSlot<S>>, Task) -> Work;
 /// Returns the work that carries out a task with a state machine.
 pub(super) fn lend<S: StateMachine + Send + 'static>(
     machine: S,
-    shelf: Arc<ReturnSlot<S>>,
+    return_slot: Arc<ReturnSlot<S>>,
     task: Task,
 ) -> Work {
-    let loan = Loan { machine: Some(machine), results: Results::default(), shelf };
-    Work::with_state_machine(JobResult::Executed { count: 1 }, move |goes_on| {
+    let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
+    Work::with_state_machine(JobResult::Executed { count: 1 }, move |continues| {
         let mut loan = loan;
-        let count = loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, goes_on));
+        let count =
+            loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, continues));
         JobResult::Executed { count }
     })
 }

@@ -7,11 +7,11 @@
 //!
 //! # The idea
 //!
-//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`ExecutorCommand`] at a
+//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`TaskKind`] at a
 //! time, and lends the state machine to a background job that carries it out:
 //!
 //! ```text
-//!   node ─► order ─► task + state machine ─► (another thread) ─► results + state machine ─► node
+//!   node ─► task ─► task + state machine ─► (another thread) ─► results + state machine ─► node
 //! ```
 //!
 //! The job only *precomputes* what the state machine returns. When it has finished, the node runs the same code as
@@ -25,10 +25,10 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `calls` | Each call of the state machine, with its panic caught |
-//! | `task` | The calls of one order |
+//! | `task` | The calls of one task |
 //! | `loan` | Moving the state machine to a job and back |
 //! | `host` | Choosing between a result and a call |
-//! | `route::executor` | Giving orders, and continuing with their results |
+//! | `route::executor` | Giving tasks, and continuing with their results |
 //! | `requests::throttle` | Backpressure on the leader |
 
 pub(super) mod calls;
@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::parts::Part;
-use super::requests::replies::Query;
+use super::requests::replies::{Backlog, Query};
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
@@ -54,8 +54,8 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
 use crate::raft::Raft;
 
-/// Maximum number of inquiries in one order.
-const INQUIRIES_MAX: usize = 1024;
+/// Maximum number of read-only calls in one task.
+const READ_ONLY_CALLS_MAX: usize = 1024;
 /// Maximum number of queries that run on frozen copies at the same time, each on its own thread.
 const FROZEN_MAX: usize = 32;
 /// Interval at which a call that has not returned is reported.
@@ -80,18 +80,18 @@ impl ReadOnlyCall {
     }
 }
 
-/// An inquiry, with its caller and the time at which it was queued.
+/// A read-only call, with its caller and the time at which it was queued.
 pub(super) type Queued = (Instant, RequestId, ReadOnlyCall);
 
 /// Work for the state machine.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) enum ExecutorCommand {
+pub(super) enum TaskKind {
     /// Apply the next committed entries.
     Apply,
-    /// Answer these inquiries.
-    Inquire(Vec<Queued>),
+    /// Answer these read-only calls.
+    ReadOnly(Vec<Queued>),
     /// Hash the state at the mark that was just applied, if it is small.
-    Examine,
+    HashState,
     /// Freeze the state at the audit that was just applied.
     Audit,
     /// Freeze the state for a snapshot.
@@ -100,10 +100,10 @@ pub(super) enum ExecutorCommand {
     Restore,
 }
 
-/// The order in progress.
+/// The task in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Running {
-    order: ExecutorCommand,
+    kind: TaskKind,
     since: Instant,
     /// Time at which the node reports that it has not ended.
     reports_at: Instant,
@@ -113,12 +113,12 @@ struct Running {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Executor {
     running: Option<Running>,
-    /// Order that must see the state of the last applied entry, and so comes before all others.
-    pub(super) next: Option<ExecutorCommand>,
-    inquiries: VecDeque<Queued>,
-    /// Bytes of the queries in `inquiries`.
-    inquiry_bytes: usize,
-    /// Time that inquiries have taken from commands, and that commands get before the next inquiry.
+    /// Task that must see the state of the last applied entry, and so comes before all others.
+    pub(super) next: Option<TaskKind>,
+    read_only_calls: VecDeque<Queued>,
+    /// Bytes of the queries in `read_only_calls`.
+    query_bytes: usize,
+    /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     debt: Duration,
     /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
     frozen: BTreeMap<JobId, (RequestId, LogIndex)>,
@@ -128,69 +128,69 @@ pub(super) struct Executor {
     /// The entries that this leader has searched for renewals, which need not wait.
     pub(super) lookahead: Lookahead,
     /// Time before which this node does not tell its leader again that it is behind.
-    tells_at: Instant,
+    notifies_at: Instant,
 }
 
 impl Executor {
-    /// Returns the order in progress.
-    pub(super) fn order(&self) -> Option<&ExecutorCommand> {
-        self.running.as_ref().map(|running| &running.order)
+    /// Returns the task in progress.
+    pub(super) fn kind(&self) -> Option<&TaskKind> {
+        self.running.as_ref().map(|running| &running.kind)
     }
 
-    pub(super) fn begin(&mut self, now: Instant, order: ExecutorCommand) {
-        self.running = Some(Running { order, since: now, reports_at: now + REPORT_INTERVAL });
+    pub(super) fn begin(&mut self, now: Instant, kind: TaskKind) {
+        self.running = Some(Running { kind, since: now, reports_at: now + REPORT_INTERVAL });
     }
 
-    /// Ends the order in progress. Returns it, with the time that it took.
-    pub(super) fn end(&mut self, now: Instant) -> Option<(ExecutorCommand, Duration)> {
-        let Running { order, since, .. } = self.running.take()?;
+    /// Ends the task in progress. Returns it, with the time that it took.
+    pub(super) fn end(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
+        let Running { kind, since, .. } = self.running.take()?;
         let took = now.saturating_since(since);
-        self.debt =
-            if matches!(order, ExecutorCommand::Inquire(_)) { took } else { self.debt.saturating_sub(took) };
-        Some((order, took))
+        self.debt = if matches!(kind, TaskKind::ReadOnly(_)) { took } else { self.debt.saturating_sub(took) };
+        Some((kind, took))
     }
 
     /// Returns whether the log may advance, as long as the state of the state machine stays the same.
     pub(super) fn allows_bypass(&self) -> bool {
-        self.next.is_none() && matches!(self.order(), None | Some(ExecutorCommand::Inquire(_)))
+        self.next.is_none() && matches!(self.kind(), None | Some(TaskKind::ReadOnly(_)))
     }
 
-    /// Chooses between commands and inquiries, so that each get half of the time if both wait. An order
-    /// has at most `room` inquiries.
-    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<ExecutorCommand> {
-        if has_entries && (self.inquiries.is_empty() || room == 0 || !self.debt.is_zero()) {
-            return Some(ExecutorCommand::Apply);
+    /// Chooses between commands and read-only calls, so that each get half of the time if both wait. A task
+    /// has at most `room` read-only calls.
+    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<TaskKind> {
+        if has_entries && (self.read_only_calls.is_empty() || room == 0 || !self.debt.is_zero()) {
+            return Some(TaskKind::Apply);
         }
-        let queued: Vec<Queued> = core::iter::from_fn(|| self.pop()).take(room.min(INQUIRIES_MAX)).collect();
-        (!queued.is_empty()).then_some(ExecutorCommand::Inquire(queued))
+        let queued: Vec<Queued> =
+            core::iter::from_fn(|| self.pop()).take(room.min(READ_ONLY_CALLS_MAX)).collect();
+        (!queued.is_empty()).then_some(TaskKind::ReadOnly(queued))
     }
 
-    pub(super) fn push(&mut self, now: Instant, id: RequestId, inquiry: ReadOnlyCall) {
-        self.inquiry_bytes += inquiry.length();
-        self.inquiries.push_back((now, id, inquiry));
+    pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
+        self.query_bytes += call.length();
+        self.read_only_calls.push_back((now, id, call));
     }
 
-    /// Takes back the inquiries that an order has not reached.
+    /// Takes back the read-only calls that a task has not reached.
     pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = Queued>) {
         for queued in queued.rev() {
-            self.inquiry_bytes += queued.2.length();
-            self.inquiries.push_front(queued);
+            self.query_bytes += queued.2.length();
+            self.read_only_calls.push_front(queued);
         }
     }
 
     fn pop(&mut self) -> Option<Queued> {
-        self.inquiries.pop_front().inspect(|(.., inquiry)| self.inquiry_bytes -= inquiry.length())
+        self.read_only_calls.pop_front().inspect(|(.., call)| self.query_bytes -= call.length())
     }
 
-    /// Takes an inquiry that has not begun, because it has waited too long or because the node has halted.
+    /// Takes a read-only call that has not begun, because it has waited too long or because the node has halted.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
-        self.inquiries.front().filter(|(since, ..)| is_halted || *since + WAIT_MAX <= now)?;
+        self.read_only_calls.front().filter(|(since, ..)| is_halted || *since + WAIT_MAX <= now)?;
         self.pop().map(|(_, id, _)| id)
     }
 
-    /// Returns the number of inquiries that wait, and the bytes of their queries.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        (self.inquiries.len(), self.inquiry_bytes)
+    /// Returns the number of read-only calls that wait, and the bytes of their queries.
+    pub(super) fn waiting(&self) -> Backlog {
+        Backlog { requests: self.read_only_calls.len(), bytes: self.query_bytes }
     }
 
     /// Returns the number of further queries that may run on frozen copies now.
@@ -243,20 +243,20 @@ impl Executor {
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
-    fn tells_at(&self, cx: &Context) -> Option<Instant> {
+    fn notifies_at(&self, cx: &Context) -> Option<Instant> {
         let since = self.waits_since(cx).filter(|_| cx.leader().is_some() && !cx.leads())?;
-        Some(self.tells_at.max(since + cx.election_timeout()))
+        Some(self.notifies_at.max(since + cx.election_timeout()))
     }
 }
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let abandons_at = self.inquiries.front().map(|(since, ..)| *since + WAIT_MAX);
+        let abandons_at = self.read_only_calls.front().map(|(since, ..)| *since + WAIT_MAX);
         let reports_at = self.running.as_ref().map(|running| running.reports_at);
-        [abandons_at, reports_at, self.tells_at(cx)].into_iter().flatten().min()
+        [abandons_at, reports_at, self.notifies_at(cx)].into_iter().flatten().min()
     }
 
-    /// Reports a slow state machine to the operator and to the leader. The node abandons inquiries after each timeout,
+    /// Reports a slow state machine to the operator and to the leader. The node abandons read-only calls after each timeout,
     /// because some of them belong to proposals.
     fn handle_timeout(&mut self, cx: &mut Context) {
         if let Some(running) = self.running.as_mut().filter(|running| running.reports_at <= cx.now) {
@@ -264,15 +264,15 @@ impl Part for Executor {
             let (applied, duration) = (cx.applied, cx.now.saturating_since(running.since));
             cx.event(Event::StateMachineBusy { applied, duration });
         }
-        if let Some(leader) = cx.leader().filter(|_| self.tells_at(cx).is_some_and(|due| due <= cx.now)) {
-            self.tells_at = cx.now + cx.election_timeout() / 4;
+        if let Some(leader) = cx.leader().filter(|_| self.notifies_at(cx).is_some_and(|due| due <= cx.now)) {
+            self.notifies_at = cx.now + cx.election_timeout() / 4;
             cx.send_to(leader, PeerMessage::Behind);
         }
     }
 
-    /// Rejects the queries on frozen copies, and queues the inquiries in progress again, to be abandoned.
+    /// Rejects the queries on frozen copies, and queues the read-only calls in progress again, to be abandoned.
     fn handle_halt(&mut self, cx: &mut Context) {
-        if let Some((ExecutorCommand::Inquire(queued), _)) = self.end(cx.now) {
+        if let Some((TaskKind::ReadOnly(queued), _)) = self.end(cx.now) {
             self.push_back_unanswered(queued.into_iter());
         }
         for (id, _) in core::mem::take(&mut self.frozen).into_values() {

@@ -1,4 +1,4 @@
-//! An order with everything that it needs, so that it can be carried out away from the node.
+//! A task with everything that it needs, so that it can be carried out away from the node.
 
 use std::collections::VecDeque;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::ReadOnlyCall;
 use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
+use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{QueryContext, StateMachine};
 use crate::base::id::LogIndex;
@@ -18,11 +19,16 @@ const CALLS_MAX: usize = 2048;
 /// The calls that an [`Order`](super::Order) stands for.
 pub(in crate::node) enum Task {
     /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
-    Apply { rehearsal: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
-    /// Answers inquiries, until the answers have `bytes_max` bytes.
-    Inquire { inquiries: Vec<ReadOnlyCall>, context: QueryContext, services: Services, bytes_max: usize },
+    Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
+    /// Answers read-only calls, until the answers have `bytes_max` bytes.
+    ReadOnly {
+        read_only_calls: Vec<ReadOnlyCall>,
+        context: QueryContext,
+        services: Services,
+        bytes_max: usize,
+    },
     /// Hashes a small state.
-    Examine(HashOptions),
+    HashState(HashOptions),
     /// Copies the state.
     Freeze,
     /// Copies the state, including its rows on disk.
@@ -34,11 +40,11 @@ pub(in crate::node) enum Task {
 /// What the state machine has returned during a task, in the order of the calls of each kind.
 #[derive(Default)]
 pub(in crate::node) struct Results {
-    pub(super) changed: VecDeque<Result<Bytes, String>>,
+    pub(super) changed: VecDeque<Result<Bytes, CallError>>,
     pub(super) progress: Option<Progress>,
     pub(super) found: VecDeque<QueryOutcome>,
     pub(super) grows: VecDeque<bool>,
-    pub(super) examined: Option<HashOutcome>,
+    pub(super) hashed: Option<HashOutcome>,
     pub(super) copy: Option<calls::Copy>,
     pub(super) rows: Option<RowHasher>,
     pub(super) restored: Option<Result<ClusterState, Unrestored>>,
@@ -52,33 +58,33 @@ impl Results {
 }
 
 impl Task {
-    /// Carries the task out. It asks `goes_on` before each entry or inquiry but the first, and returns their number.
+    /// Carries the task out. It asks `continues` before each entry or read-only call but the first, and returns their number.
     pub(in crate::node) fn run(
         self,
         machine: &mut impl StateMachine,
         results: &mut Results,
-        goes_on: &mut dyn FnMut() -> bool,
+        continues: &mut dyn FnMut() -> bool,
     ) -> usize {
         match self {
-            Task::Apply { rehearsal, entries, watched } => {
-                let count = apply(machine, rehearsal, &entries, &mut results.changed, goes_on);
+            Task::Apply { dry_run, entries, watched } => {
+                let count = apply(machine, dry_run, &entries, &mut results.changed, continues);
                 if results.changed.back().is_some_and(Result::is_ok) {
                     results.progress = Some(calls::progress(machine, watched));
                 }
                 return count;
             }
-            Task::Inquire { inquiries, context, services, bytes_max } => {
+            Task::ReadOnly { read_only_calls, context, services, bytes_max } => {
                 let mut bytes = 0;
-                return each_while(&inquiries, goes_on, |inquiry| {
-                    bytes += inquire(machine, inquiry, (context, services), results);
+                return each_while(&read_only_calls, continues, |call| {
+                    bytes += call_read_only(machine, call, context, services, results);
                     bytes < bytes_max
                 });
             }
-            Task::Examine(examination) => results.examined = Some(calls::examine(machine, examination)),
+            Task::HashState(hash_options) => results.hashed = Some(calls::hash_state(machine, hash_options)),
             Task::Freeze => results.copy = Some(calls::freeze(machine)),
             Task::Audit => {
                 results.copy = Some(calls::freeze(machine));
-                results.rows = machine.stored().map(|stored| stored.replica().row_hasher());
+                results.rows = machine.stored().map(|stored| stored.handle().row_hasher());
             }
             Task::Restore(snapshot) => {
                 let restored = results.restored.insert(restore(machine, &snapshot, false));
@@ -89,21 +95,25 @@ impl Task {
     }
 }
 
-/// Passes items to `work` until it or `goes_on` returns `false`. Returns their number.
-fn each_while<T>(items: &[T], goes_on: &mut dyn FnMut() -> bool, mut work: impl FnMut(&T) -> bool) -> usize {
-    let is_last = |(done, item): (usize, &T)| !work(item) || done == items.len() || !goes_on();
+/// Passes items to `work` until it or `continues` returns `false`. Returns their number.
+fn each_while<T>(
+    items: &[T],
+    continues: &mut dyn FnMut() -> bool,
+    mut work: impl FnMut(&T) -> bool,
+) -> usize {
+    let is_last = |(done, item): (usize, &T)| !work(item) || done == items.len() || !continues();
     (1..).zip(items).position(is_last).map_or(0, |last| last + 1)
 }
 
 fn apply(
     machine: &mut impl StateMachine,
-    mut rehearsal: DryRun,
+    mut dry_run: DryRun,
     entries: &[Entry],
-    changed: &mut VecDeque<Result<Bytes, String>>,
-    goes_on: &mut dyn FnMut() -> bool,
+    changed: &mut VecDeque<Result<Bytes, CallError>>,
+    continues: &mut dyn FnMut() -> bool,
 ) -> usize {
-    each_while(entries, goes_on, |entry| {
-        let may_follow = rehearsal.apply(entry, |context, effect| {
+    each_while(entries, continues, |entry| {
+        let may_follow = dry_run.apply(entry, |context, effect| {
             if changed.back().is_some_and(Result::is_err) {
                 return Bytes::new();
             }
@@ -115,14 +125,15 @@ fn apply(
     })
 }
 
-/// Answers an inquiry, and returns the length of the answer.
-fn inquire(
+/// Answers a read-only call, and returns the length of the answer.
+fn call_read_only(
     machine: &impl StateMachine,
-    inquiry: &ReadOnlyCall,
-    (context, services): (QueryContext, Services),
+    call: &ReadOnlyCall,
+    context: QueryContext,
+    services: Services,
     results: &mut Results,
 ) -> usize {
-    match inquiry {
+    match call {
         ReadOnlyCall::Query(query) => {
             let found = calls::query(machine, &query.within(context), &query.bytes, services);
             let length = if let QueryOutcome::Answer(answer) = &found { answer.len() } else { 0 };
@@ -145,5 +156,5 @@ pub(super) fn restore(
     is_initial: bool,
 ) -> Result<ClusterState, Unrestored> {
     let (cluster_state, state) = ClusterState::restore(snapshot).map_err(Unrestored::Error)?;
-    calls::restore(machine, (cluster_state.version(), state), is_initial).map(|()| cluster_state)
+    calls::restore(machine, cluster_state.version(), state, is_initial).map(|()| cluster_state)
 }

@@ -43,7 +43,10 @@ impl StateMachine for Text {
             (b"poison", Binary::PanicsAtPoison) => panic!("division by zero"),
             (b"poison", Binary::FailsAtPoison) => return Err(ApplyError::new("division by zero")),
             (b"alarm", _) => self.alarm = Some(context.time + 30 * SECOND),
-            (b"repeat", _) => (self.alarm, self.period) = (Some(context.time), Some(SECOND / 10)),
+            (b"repeat", _) => {
+                self.alarm = Some(context.time);
+                self.period = Some(SECOND / 10);
+            }
             _ => self.text.push_str(str::from_utf8(command).unwrap()),
         }
         Ok(Bytes::new())
@@ -91,7 +94,9 @@ fn start(cluster: &mut Cluster<Text>, node: u64, binary: Binary) {
 
 fn offloaded(binary: Binary, limits: Limits) -> Cluster<Text> {
     let mut cluster = Cluster::new(3, limits, ());
-    (1..=3).for_each(|node| start(&mut cluster, node, binary));
+    for node in 1..=3 {
+        start(&mut cluster, node, binary);
+    }
     cluster.pass(10 * SECOND);
     cluster
 }
@@ -99,13 +104,15 @@ fn offloaded(binary: Binary, limits: Limits) -> Cluster<Text> {
 /// Returns a cluster whose executors do nothing until [`execute`] is called.
 fn hanging() -> Cluster<Text> {
     let mut cluster = Cluster::form((1..=3).map(|_| Text::default()).collect());
-    cluster.nodes.values_mut().for_each(Node::defer_calls);
+    for node in cluster.nodes.values_mut() {
+        node.defer_calls();
+    }
     cluster
 }
 
 /// Lets the executors of some nodes catch up.
 fn execute(cluster: &mut Cluster<Text>, nodes: &[u64]) {
-    while let Some(node) = nodes.iter().find(|node| cluster.nodes[node].pending_order().is_some()) {
+    while let Some(node) = nodes.iter().find(|node| cluster.nodes[node].pending_task().is_some()) {
         let result = cluster.nodes.get_mut(node).unwrap().execute(|| true).unwrap();
         cluster.input(*node, result);
         cluster.settle();
@@ -135,7 +142,9 @@ fn count_replies(cluster: &Cluster<Text>, is_counted: impl Fn(&Reply) -> bool) -
 fn a_hanging_state_machine_causes_backpressure_and_no_election() {
     let mut cluster = hanging();
     let (leader, term) = (cluster.leader(), cluster.nodes[&1].standing().unwrap().term);
-    (0..1000).for_each(|_| send(&mut cluster, leader, command("x")));
+    for _ in 0..1000 {
+        send(&mut cluster, leader, command("x"));
+    }
     cluster.pass(20 * SECOND);
     assert!(cluster.nodes.values().all(|node| node.standing().unwrap().term == term));
     assert!(cluster.nodes[&leader].health().apply_lag > 19 * SECOND);
@@ -253,7 +262,9 @@ fn a_poison_command_halts_the_nodes_until_a_corrected_binary_applies_it() {
 fn joined(binary: Binary, limits: Limits, state: &'static str) -> Cluster<Text> {
     let mut cluster = offloaded(Binary::Correct, limits);
     cluster.execute(state);
-    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    for node in 1..=3 {
+        drop(cluster.ask(node, Caller::Operator, Request::snapshot()));
+    }
     start(&mut cluster, 4, binary);
     cluster.pass(60 * SECOND);
     cluster
@@ -289,7 +300,9 @@ fn a_growing_state_raises_an_alarm_before_it_reaches_the_limit() {
     assert_eq!(grow(&mut cluster, 7), 0);
     assert_eq!(grow(&mut cluster, 1), 3);
     grow(&mut cluster, 3);
-    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    for node in 1..=3 {
+        drop(cluster.ask(node, Caller::Operator, Request::snapshot()));
+    }
     start(&mut cluster, 4, Binary::Correct);
     cluster.pass(20 * SECOND);
     let ready = cluster.nodes[&4].health().ready;
@@ -316,7 +329,7 @@ fn a_timer_fires_at_one_index_on_all_nodes_although_its_leader_has_stopped() {
     assert!(cluster.nodes.values().all(|node| node.state_machine().text == rung));
 }
 
-/// Lets each executor carry out one order. Each time that the alarm rings takes two seconds.
+/// Lets each executor carry out one task. Each time that the alarm rings takes two seconds.
 fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
     let rings = |cluster: &Cluster<Text>| {
         let texts = cluster.nodes.values().map(|node| &node.state_machine().text);
@@ -329,7 +342,9 @@ fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
         .filter_map(|(number, node)| Some((*number, node.execute(|| true)?)))
         .collect();
     cluster.pass(SECOND / 100 + 2 * SECOND * (rings(cluster) - before));
-    results.into_iter().for_each(|(node, result)| cluster.input(node, result));
+    for (node, result) in results {
+        cluster.input(node, result);
+    }
     cluster.settle();
 }
 
@@ -347,7 +362,9 @@ fn a_timer_that_runs_longer_than_its_period_takes_turns_with_requests() {
         let (_, reply) = cluster.replies.pop().unwrap();
         assert!(matches!(reply, Reply::Done { .. } | Reply::Answer { .. }), "{reply:?}");
         assert!(cluster.now < sent + 5 * SECOND, "it has waited for more than two alarms");
-        (0..5).for_each(|_| execute_slow_alarms(&mut cluster));
+        for _ in 0..5 {
+            execute_slow_alarms(&mut cluster);
+        }
     }
     assert!(cluster.nodes[&leader].state_machine().text.matches("rung").count() >= 10);
 }
@@ -376,7 +393,9 @@ fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
     };
     let before = time(&cluster);
     assert!(before.elapsed() > 200 * SECOND, "{before:?}");
-    cluster.nodes.values_mut().for_each(Node::defer_calls);
+    for node in cluster.nodes.values_mut() {
+        node.defer_calls();
+    }
     send(&mut cluster, leader, command("x"));
     cluster.settle();
     assert!(time(&cluster) >= before);

@@ -223,6 +223,8 @@ impl Part for Diagnosis {
 
     /// Forgets the lag of the followers, which only a leader knows.
     fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
-        self.peers.values_mut().for_each(|symptoms| symptoms.lacks = None);
+        for symptoms in self.peers.values_mut() {
+            symptoms.lacks = None;
+        }
     }
 }

@@ -9,7 +9,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the node's readiness, and the problems that [`Node::status`] does not report.
     #[must_use]
     pub fn health(&self) -> Health {
-        let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
+        let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
         Health {
             ready: self.readiness(),
             unreadable_state: self.state.snapshots.unreadable,
@@ -32,7 +32,7 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
-        let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
+        let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
         let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
         let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
         match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
@@ -53,9 +53,9 @@ impl<S: StateMachine> Node<S> {
     #[doc(alias = "state_machine_status")]
     pub fn machine_status(&self) -> MachineStatus {
         MachineStatus {
-            rules: self.state.programs.own.clone(),
+            rules: self.state.binary_versions.own.clone(),
             in_force: self.cx.cluster_state.rules().cloned(),
-            waits_for: self.state.programs.members_without_next_rules(&self.cx),
+            waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
             difference: self.state.comparison.difference.clone(),
             applied: self.cx.applied,
             snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),

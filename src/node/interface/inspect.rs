@@ -48,7 +48,7 @@ impl<S: StateMachine> Node<S> {
             address: self.cx.config.address.clone(),
             boot: self.cx.boot,
             formation: self.cx.formation.standing().clone(),
-            refusal: refusal.or_else(|| self.state.programs.other_machine(&self.cx)),
+            refusal: refusal.or_else(|| self.state.binary_versions.other_machine(&self.cx)),
             raft: self.cx.raft.as_ref().map(raft_status),
             peers: self.cx.links.status(),
             gossip: gossip_status(&self.cx),

@@ -49,7 +49,7 @@ impl<S: StateMachine> Node<S> {
     /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
     /// loses its leadership.
     pub fn poll_job(&mut self) -> Option<Job> {
-        self.poll_job_on_copy().or_else(|| self.take_order().map(Job::Background))
+        self.poll_job_on_copy().or_else(|| self.take_task_job().map(Job::Background))
     }
 
     /// Like [`poll_job`](Node::poll_job), but leaves out the job that takes the state machine.
@@ -74,7 +74,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
-        while self.state.control.has_helper && self.take_background_job().is_some() {}
+        while self.state.control.driver_runs_jobs && self.take_background_job().is_some() {}
     }
 
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.

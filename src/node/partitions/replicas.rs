@@ -178,7 +178,9 @@ impl ReplicaHost {
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
-        self.replicas.iter_mut().for_each(|replicas| answer_exchanges(cx, replicas, &mut self.readers));
+        if let Some(replicas) = &mut self.replicas {
+            answer_exchanges(cx, replicas, &mut self.readers);
+        }
         has_news
     }
 
@@ -197,7 +199,8 @@ impl ReplicaHost {
             let until = *released_at.get_or_insert(cx.applied);
             let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
             if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
-                (*missing_room, *released_at) = (None, None);
+                *missing_room = None;
+                *released_at = None;
                 replicas.note_disk(false);
                 return false;
             }
@@ -319,7 +322,8 @@ impl Part for ReplicaHost {
 
     /// Begins a turn: the limits on partitions and replicas start again from zero.
     fn begin_turn(&mut self, _: &mut Context) {
-        (self.passed_on, self.settled) = (0, 0);
+        self.passed_on = 0;
+        self.settled = 0;
     }
 
     fn handle_raft_started(&mut self, _: &mut Context) {
@@ -357,8 +361,11 @@ impl Part for ReplicaHost {
     /// Accepts records again, because space was freed outside of the node.
     fn handle_room(&mut self, _: &mut Context) {
         let ReplicaHost { replicas, missing_room, released_at, .. } = self;
-        (*missing_room, *released_at) = (None, None);
-        replicas.iter_mut().for_each(|replicas| replicas.note_disk(false));
+        *missing_room = None;
+        *released_at = None;
+        if let Some(replicas) = replicas {
+            replicas.note_disk(false);
+        }
     }
 
     /// Answers waiting producers and consumers when the node halts.

@@ -39,7 +39,8 @@ impl Scrub {
 
     /// Changes the rate, and ends the present pause.
     pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
-        (self.rate, self.due) = (rate, (rate > 0).then_some(now));
+        self.rate = rate;
+        self.due = (rate > 0).then_some(now);
     }
 
     /// Brings the next step forward, because the store suspects damage.
@@ -63,7 +64,8 @@ impl Scrub {
         // A read may have failed during the step.
         let is_urgent = self.due.is_some() || step.is_some_and(|step| step.has_suspects);
         let pause = charged.saturating_mul(1_000_000).checked_div(self.rate).map(Duration::from_micros);
-        (self.due, self.rests_until) = (pause.map(|pause| now + pause), now + URGENT_PAUSE);
+        self.due = pause.map(|pause| now + pause);
+        self.rests_until = now + URGENT_PAUSE;
         if is_urgent {
             self.hurry(now);
         }

@@ -28,7 +28,7 @@ use crate::node::requests::metadata_watch::MetadataWatchers;
 use crate::node::requests::proposals::Proposals;
 use crate::node::requests::reads::Reads;
 use crate::node::snapshots::Snapshots;
-use crate::node::snapshots::state_transfer::Fetch;
+use crate::node::snapshots::state_transfer::StateTransfer;
 use crate::node::snapshots::transfer::Transfers;
 use crate::node::time::keeper::TimeKeeper;
 use crate::node::time::lease_timer::LeaseTimer;
@@ -54,12 +54,12 @@ pub(in crate::node) struct State {
     pub(in crate::node) watchers: MetadataWatchers,
     pub(in crate::node) lease_timer: LeaseTimer,
     pub(in crate::node) registrations: Registrations,
-    pub(in crate::node) programs: BinaryVersions,
+    pub(in crate::node) binary_versions: BinaryVersions,
     pub(in crate::node) comparison: Comparison,
     pub(in crate::node) audits: Audits,
     pub(in crate::node) executor: Executor,
     pub(in crate::node) snapshots: Snapshots,
-    pub(in crate::node) fetch: Fetch,
+    pub(in crate::node) state_transfer: StateTransfer,
     pub(in crate::node) exports: Exports,
     pub(in crate::node) replica_host: ReplicaHost,
     pub(in crate::node) repair: Repair,
@@ -74,7 +74,7 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
-            control watchers lease_timer registrations programs comparison audits executor snapshots fetch exports
+            control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
             replica_host repair metadata_cache readiness diagnosis leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
@@ -95,7 +95,7 @@ impl State {
         State {
             time_keeper: TimeKeeper::start(now),
             lease_timer: LeaseTimer::start(&rules),
-            programs: BinaryVersions::start(rules),
+            binary_versions: BinaryVersions::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(config, logs, now),

@@ -21,7 +21,7 @@ pub(crate) enum JobResult {
     /// The digest of a large state, if it could be read back.
     Audited(Option<StateDigest>),
     /// A round on the database has ended, with the request for the next piece of a state transfer.
-    DatabaseChecked { report: Option<Report>, request: Bytes },
+    DatabaseMaintained { report: Option<Report>, request: Bytes },
     /// A piece of the database was read for another node. It is empty if there is none.
     PieceRead { to: NodeId, piece: Bytes },
     /// The database has failed, with this message.

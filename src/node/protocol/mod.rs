@@ -3,7 +3,7 @@
 //! ```text
 //!   a peer     ─► PeerMessage ───┐
 //!   a caller   ─► RemoteRequest ─┤
-//!   the driver ─► LocalInput ────┼─► Inbound ─► Node::step
+//!   the driver ─► LocalInput ────┼─► Incoming ─► Node::step
 //!   a job      ─► JobResult ─────┘
 //! ```
 //!
@@ -29,7 +29,7 @@ use crate::swim;
 
 /// A decoded input of a node.
 #[derive(Debug)]
-pub(crate) enum Inbound {
+pub(crate) enum Incoming {
     Message { from: NodeId, message: PeerMessage },
     Request { id: RequestId, from: Requester, request: RemoteRequest },
     Local(LocalInput),

@@ -37,7 +37,8 @@ use super::executor::calls::{self, Unrestored};
 use super::snapshots::read_back::verified_snapshot;
 use super::upgrades::versions::check_folder;
 use super::{StartError, StateMachineFailure, WriteBatch};
-use crate::application::state_machine::stored::{Replica, Upkeep};
+use crate::application::state_machine::CallError;
+use crate::application::state_machine::stored::{DatabaseHandle, Maintenance};
 use crate::application::state_machine::{
     DatabaseError, RestoreError, Rules, StateGap, StateMachine, catch_panic,
 };
@@ -109,7 +110,9 @@ impl Durable {
             self.entries.extend(batch.entries.iter().cloned());
         }
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
-        batch.logs.iter().for_each(|change| self.logs.note(change));
+        for change in &batch.logs {
+            self.logs.note(change);
+        }
     }
 
     /// Returns the cluster metadata that results from applying all entries, committed or not.
@@ -125,8 +128,8 @@ impl Durable {
     /// Returns the address of a member after all entries, if the state is readable and has one.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
-        let ledger = replay(self.snapshot.as_ref()?, &self.entries).ok()?;
-        Some(ledger.directory().find(node)?.address.clone())
+        let cluster_state = replay(self.snapshot.as_ref()?, &self.entries).ok()?;
+        Some(cluster_state.directory().find(node)?.address.clone())
     }
 
     /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
@@ -252,8 +255,8 @@ impl Durable {
         snapshot.membership = ever;
         let end = entries.last().map_or(snapshot.at, |entry| entry.at);
         let term = Term::new(leap(self.hard_state.term.value(), wall, TERMS_PER_SECOND));
-        let goes_on_at = LogIndex::new(leap(end.index.next().value(), wall, INDEXES_PER_SECOND));
-        entries.push(Entry::of_command(Position { index: end.index.next(), term }, mark(goes_on_at)));
+        let resumes_at = LogIndex::new(leap(end.index.next().value(), wall, INDEXES_PER_SECOND));
+        entries.push(Entry::of_command(Position { index: end.index.next(), term }, mark(resumes_at)));
         let batch = WriteBatch {
             id: WriteId::new(1),
             boot,
@@ -283,8 +286,8 @@ impl Durable {
         if self.boot != BootId::default() {
             return Ok(None);
         }
-        let ledger = replay(snapshot, &self.entries)?;
-        let known = ledger.metadata().node(node).map_or(BootId::default(), |record| record.boot);
+        let cluster_state = replay(snapshot, &self.entries)?;
+        let known = cluster_state.metadata().node(node).map_or(BootId::default(), |record| record.boot);
         Ok(Some(BootId::new(leap(known.value(), wall, STARTS_PER_SECOND))))
     }
 }
@@ -308,8 +311,8 @@ impl ForcedRecovery {
     pub fn holdings(&self, node: NodeId) -> Result<Holdings, RestoreError> {
         let mut holdings = Holdings::default();
         let Some(snapshot) = &self.batch.snapshot else { return Ok(holdings) };
-        let ledger = replay(snapshot, &self.batch.entries)?;
-        for (_, topic) in ledger.metadata().topics() {
+        let cluster_state = replay(snapshot, &self.batch.entries)?;
+        for (_, topic) in cluster_state.metadata().topics() {
             for (number, partition) in (0..).zip(&topic.partitions) {
                 let name = || (topic.spec.name.clone(), number);
                 match partition.holding(node) {
@@ -336,26 +339,33 @@ pub(super) fn complete(
     found: Recovered,
 ) -> Result<Recovered, StartError> {
     let own = cx.config.id;
-    let goes_on_at = found.entries.last().and_then(|last| mark_in(last.command()?));
+    let resumes_at = found.entries.last().and_then(|last| mark_in(last.command()?));
     // A recovery also applies entries that are not known to be committed.
-    check_folder(rules, &found, goes_on_at.is_some())?;
+    check_folder(rules, &found, resumes_at.is_some())?;
     let is_alone = found.snapshot.membership.members().eq([own]);
-    let Some(index) = goes_on_at.filter(|_| is_alone) else { return Ok(found) };
+    let Some(index) = resumes_at.filter(|_| is_alone) else { return Ok(found) };
     found.clone().check(own)?;
     let Recovered { snapshot, hard_state, entries } = found;
-    let (mut ledger, state) = ClusterState::restore(&snapshot.state)?;
-    let failure =
-        |index, version, is_restoring, message| StateMachineFailure { index, version, is_restoring, message };
-    let restored = calls::restore(state_machine, (ledger.version(), state), snapshot.at == BIRTH);
+    let (mut cluster_state, state) = ClusterState::restore(&snapshot.state)?;
+    let failure = |index, version, is_restoring, error: CallError| StateMachineFailure {
+        index,
+        version,
+        is_restoring,
+        message: error.message,
+    };
+    let restored = calls::restore(state_machine, cluster_state.version(), state, snapshot.at == BIRTH);
     restored.map_err(|unrestored| match unrestored {
         Unrestored::Error(error) => StartError::Snapshot(error),
-        Unrestored::Panic(message) => failure(snapshot.at.index, ledger.version(), true, message).into(),
+        Unrestored::Panic(panic) => failure(snapshot.at.index, cluster_state.version(), true, panic).into(),
     })?;
-    let replica = cx.jobs.replica.clone();
+    let database = cx.jobs.database.clone();
     // The database has the calls of this recovery already if an earlier start was interrupted.
-    let upkeep = Upkeep { checkpoint: snapshot.at.index, checks: Some(index), piece: None };
-    let checked =
-        replica.as_ref().map(|replica| replica.tend(upkeep)).transpose().map_err(DatabaseError::Failed)?;
+    let maintenance = Maintenance { checkpoint: snapshot.at.index, checks: Some(index), piece: None };
+    let checked = database
+        .as_ref()
+        .map(|database| database.maintain(maintenance))
+        .transpose()
+        .map_err(DatabaseError::from)?;
     if let Some((report, _)) = checked {
         let end = entries.last().map_or(snapshot.at.index, |last| last.at.index);
         let is_ahead = report.head >= end && report.head != index;
@@ -364,14 +374,14 @@ pub(super) fn complete(
         }
     }
     for (at, command) in commands(&entries) {
-        let applied = catch_panic(|| ledger.apply_to(at, command, state_machine));
-        applied.map_err(|message| failure(at.index, ledger.version(), false, message))?;
+        let applied = catch_panic(|| cluster_state.apply_to(at, command, state_machine));
+        applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
     }
-    adopt_copies(&mut ledger, &entries);
-    let recovered = catch_panic(|| ledger.keep_only(index, own, &cx.config.address, state_machine));
-    recovered.map_err(|message| failure(index, ledger.version(), false, message))?;
-    replica.as_ref().map_or(Ok(()), Replica::sync).map_err(DatabaseError::Failed)?;
-    let state = verified_snapshot(&ledger, calls::freeze(state_machine))()?;
+    adopt_copies(&mut cluster_state, &entries);
+    let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
+    recovered.map_err(|panic| failure(index, cluster_state.version(), false, panic))?;
+    database.as_ref().map_or(Ok(()), DatabaseHandle::sync).map_err(DatabaseError::from)?;
+    let state = verified_snapshot(&cluster_state, calls::freeze(state_machine))()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: index, ..hard_state };
@@ -382,20 +392,20 @@ pub(super) fn complete(
 
 /// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.
 fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, RestoreError> {
-    let (mut ledger, _) = ClusterState::restore(&snapshot.state)?;
+    let (mut cluster_state, _) = ClusterState::restore(&snapshot.state)?;
     for (at, command) in commands(entries) {
-        ledger.apply(at, command, |_| Bytes::new());
+        cluster_state.apply(at, command, |_| Bytes::new());
     }
-    adopt_copies(&mut ledger, entries);
-    Ok(ledger)
+    adopt_copies(&mut cluster_state, entries);
+    Ok(cluster_state)
 }
 
 /// Applies the entry of [`ForcedRecovery::with_copies`], if there is one. Only marks can follow it.
-fn adopt_copies(ledger: &mut ClusterState, entries: &[Entry]) {
+fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
     let copies =
         commands(entries).find_map(|(_, entry)| entry.strip_prefix(&[NO_RECORD])?.strip_prefix(COPIES));
     if let Some(copies) = copies.and_then(|bytes| codec::decode(bytes).ok()) {
-        ledger.adopt(&copies);
+        cluster_state.adopt(&copies);
     }
 }
 
@@ -410,8 +420,8 @@ fn leap(last: u64, wall: WallSeconds, per_second: u64) -> u64 {
     if by_clock > last { by_clock } else { last.saturating_add(per_second * SECONDS_LEAPT) }
 }
 
-fn mark(goes_on_at: LogIndex) -> Bytes {
-    let index = goes_on_at.value().to_le_bytes();
+fn mark(resumes_at: LogIndex) -> Bytes {
+    let index = resumes_at.value().to_le_bytes();
     iter::once(NO_RECORD).chain(MARK.iter().copied()).chain(index).collect()
 }
 

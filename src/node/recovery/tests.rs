@@ -193,17 +193,17 @@ fn forced_recovery_never_reuses_an_index_or_term() {
 
 #[test]
 fn second_restore_of_a_backup_continues_beyond_the_first() {
-    let goes_on_at = |wall| {
+    let resumes_at = |wall| {
         let batch = disk().survive_at(id(1), wall).unwrap().batch;
         let mark = mark_in(batch.entries.last().unwrap().command().unwrap());
         (mark.unwrap().value(), batch.hard_state.unwrap().term.value())
     };
-    let (index, term) = goes_on_at(WALL);
-    let (later_index, later_term) = goes_on_at(WALL.plus(Duration::from_secs(3600)));
+    let (index, term) = resumes_at(WALL);
+    let (later_index, later_term) = resumes_at(WALL.plus(Duration::from_secs(3600)));
     assert_eq!(later_index - index, 3600 * INDEXES_PER_SECOND);
     assert_eq!(later_term - term, 3600 * TERMS_PER_SECOND);
     // A clock that is not set is no reason to begin at the end of the log.
-    assert_eq!(goes_on_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND * SECONDS_LEAPT);
+    assert_eq!(resumes_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND * SECONDS_LEAPT);
 }
 
 #[test]

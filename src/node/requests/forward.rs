@@ -59,7 +59,8 @@ impl Forwards {
             return false;
         }
         if *boot < call.boot {
-            (*boot, *numbers) = (call.boot, BTreeSet::new());
+            *boot = call.boot;
+            *numbers = BTreeSet::new();
         }
         let is_full = numbers.len() >= HEARD_MAX;
         let is_forgotten = is_full && numbers.first().is_some_and(|first| call.number < *first);

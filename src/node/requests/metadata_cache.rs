@@ -57,7 +57,9 @@ impl MetadataCache {
         {
             return Some(state.clone());
         }
-        if control.has_helper && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE) {
+        if control.driver_runs_jobs
+            && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
+        {
             self.readers.push(id);
             return None;
         }

@@ -113,7 +113,9 @@ mod tests {
         let config = Config { limits: Limits::default(), ..config() };
         let node = Node::start(config, Seed::new(1), formed(), KeyValue::default(), Instant::ORIGIN).unwrap();
         let mut node = elected(node);
-        (1..=8).for_each(|request| propose(&mut node, request, 10));
+        for request in 1..=8 {
+            propose(&mut node, request, 10);
+        }
         settle(&mut node);
         propose(&mut node, 9, 10);
         settle(&mut node);

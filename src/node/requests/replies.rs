@@ -97,6 +97,13 @@ impl ReadRequest {
     }
 }
 
+/// The size of a queue of read-only requests.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Backlog {
+    pub(in crate::node) requests: usize,
+    pub(in crate::node) bytes: usize,
+}
+
 /// Requests that can be answered, and the limits on their answers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Replies {
@@ -119,7 +126,8 @@ impl Replies {
 
     /// Begins a turn: the limits on bytes start again from zero.
     pub(in crate::node) fn begin_turn(&mut self) {
-        (self.made_bytes, self.applied_bytes) = (0, 0);
+        self.made_bytes = 0;
+        self.applied_bytes = 0;
     }
 
     /// Queues a request that can be answered.
@@ -140,18 +148,18 @@ impl Replies {
         Some(reply)
     }
 
-    /// Checks that another request may wait, beside this number of requests and bytes that wait elsewhere.
+    /// Checks that another request may wait, beside those that wait elsewhere.
     pub(in crate::node) fn has_room(
         &self,
         question: &ReadRequest,
-        (waiting, bytes): (usize, usize),
+        elsewhere: Backlog,
         limits: &Limits,
     ) -> bool {
         if matches!(question, ReadRequest::Status) {
             return self.urgent.len() < STATUS_MAX;
         }
-        waiting + self.asked.len() < limits.reads_max
-            && bytes + self.asked_bytes + question.length() <= limits.reads_bytes_max
+        elsewhere.requests + self.asked.len() < limits.reads_max
+            && elsewhere.bytes + self.asked_bytes + question.length() <= limits.reads_bytes_max
     }
 
     pub(in crate::node) fn take(&mut self) -> Option<(RequestId, ReadRequest)> {

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::application::state_machine::CallError;
 use crate::application::state_machine::{Hashes, StateMachine};
 use crate::base::effort;
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
-use crate::node::executor::{ExecutorCommand, calls};
+use crate::node::executor::{TaskKind, calls};
 use crate::node::protocol::job::StateDigest;
 use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
@@ -61,14 +62,14 @@ impl<S: StateMachine> Node<S> {
     fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
         let (host, comparison) = (&mut self.host, &mut self.state.comparison);
         let (partitions_before, mut ended) = (self.cx.metadata().partitions(), 0);
-        let (version, mut noted, mut failure) = (self.cx.cluster_state.version(), None, None);
+        let (version, mut control_entry, mut failure) = (self.cx.cluster_state.version(), None, None);
         let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| {
-            if let Call::Note(note) = call {
-                noted = Some(note.clone());
+            if let Call::Control(control) = call {
+                control_entry = Some(control.clone());
             }
             let effect = Effect::of(&context, call, version).filter(|_| failure.is_none());
             let Some(effect) = effect else { return Bytes::new() };
-            let answer = host.change(&context, effect).map_err(|message| failure = Some(message));
+            let answer = host.change(&context, effect).map_err(|error| failure = Some(error));
             match effect {
                 Effect::Command(_) => comparison.add(at.index, answer.as_deref().unwrap_or_default()),
                 Effect::SessionEnd(_) => ended += 1,
@@ -78,12 +79,12 @@ impl<S: StateMachine> Node<S> {
         });
         effort::spend(10 * to_u64(ended));
         self.cx.note_work(ended);
-        if let Some(message) = failure {
-            self.halt(Halt::StateMachineFailed(self.failure(message)));
+        if let Some(error) = failure {
+            self.halt(Halt::StateMachineFailed(self.failure(error)));
             return applied;
         }
-        if let Some(note) = noted {
-            self.handle_note(note);
+        if let Some(control) = control_entry {
+            self.handle_control_entry(control);
             return applied;
         }
         match &applied {
@@ -133,16 +134,16 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Describes a failure of the state machine at the entry that is being applied.
-    fn failure(&self, message: String) -> StateMachineFailure {
+    fn failure(&self, error: CallError) -> StateMachineFailure {
         let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
-        StateMachineFailure { index, version, is_restoring: false, message }
+        StateMachineFailure { index, version, is_restoring: false, message: error.message }
     }
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
     pub(super) fn note_progress(&mut self, after: LogIndex) {
         match self.host.progress(after) {
             Some(Ok(deadline)) => self.cx.timer = deadline.map(ClusterTime::reaching),
-            Some(Err(message)) => self.halt(Halt::StateMachineFailed(self.failure(message))),
+            Some(Err(error)) => self.halt(Halt::StateMachineFailed(self.failure(error))),
             None => {}
         }
     }
@@ -151,32 +152,34 @@ impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
         let deadline = self.host.progress(self.cx.applied);
         let deadline = deadline.unwrap_or_else(|| calls::progress(self.host.get(), None).deadline);
-        self.cx.timer = deadline.map_err(|message| self.failure(message))?.map(ClusterTime::reaching);
+        self.cx.timer = deadline.map_err(|error| self.failure(error))?.map(ClusterTime::reaching);
         Ok(())
     }
 
     /// Handles an entry about the state machine.
-    fn handle_note(&mut self, note: ControlEntry) {
+    fn handle_control_entry(&mut self, control: ControlEntry) {
         let Node { cx, state, .. } = self;
-        match note {
+        match control {
             ControlEntry::InForce(rules) => {
-                if let Err(other) = state.programs.own.check(&rules) {
+                if let Err(other) = state.binary_versions.own.check(&rules) {
                     self.halt(Halt::OtherRules(other));
                 }
             }
             ControlEntry::Timer => state.comparison.note_timer(cx),
-            ControlEntry::Mark { .. } => self.order_next(ExecutorCommand::Examine),
+            ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
             ControlEntry::Audit => {
-                if state.audits.note_audit(cx) && state.control.has_helper && state.fetch.is_current(cx) {
-                    self.order_next(ExecutorCommand::Audit);
+                if state.audits.note_audit(cx)
+                    && state.control.driver_runs_jobs
+                    && state.state_transfer.is_current(cx)
+                {
+                    self.schedule_next(TaskKind::Audit);
                 }
             }
             ControlEntry::Compare { node, versions, mark, hashes } => {
-                state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes);
-                hashes
-                    .state
-                    .into_iter()
-                    .for_each(|hash| state.audits.note_claim(mark, (node, versions, hash)));
+                state.comparison.compare_hashes(cx, &state.binary_versions, node, versions, mark, hashes);
+                if let Some(hash) = hashes.state {
+                    state.audits.note_claim(mark, (node, versions, hash));
+                }
                 self.report_audit();
             }
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
@@ -187,20 +190,20 @@ impl<S: StateMachine> Node<S> {
 
     /// Computes the hashes at the mark that was just applied. A small state is also read back, long before a snapshot would
     /// replace the log with it.
-    pub(super) fn examine_state(&mut self) {
+    pub(super) fn hash_state_at_mark(&mut self) {
         let Node { cx, state, host, .. } = self;
         let (mark, mut answers) = (cx.applied, state.comparison.answers);
-        let examined = host.examine(state.comparison.examination(cx), &mut answers);
-        state.comparison.note_length(mark, examined.length);
+        let hashed = host.hash_state(state.comparison.hash_options(cx), &mut answers);
+        state.comparison.note_length(mark, hashed.length);
         cx.note_work(MARK_WORK);
-        let hashes = Hashes { answers, state: examined.hash.clone().unwrap_or_default() };
-        state.audits.note_mark(examined.hash != Ok(None));
-        match examined.hash {
+        let hashes = Hashes { answers, state: hashed.hash.clone().unwrap_or_default() };
+        state.audits.note_mark(hashed.hash != Ok(None));
+        match hashed.hash {
             Err(error) => state.snapshots.note_unreadable(cx, mark, error.0),
             Ok(Some(_)) => state.snapshots.note_readable(mark),
             Ok(None) => {}
         }
-        state.comparison.note_hashes(cx, &state.programs, mark, hashes);
+        state.comparison.note_hashes(cx, &state.binary_versions, mark, hashes);
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
@@ -210,7 +213,7 @@ impl<S: StateMachine> Node<S> {
         match found {
             Some(StateDigest { hash, .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                crate::node::divergence::comparison::publish(cx, &state.programs, at, hashes);
+                crate::node::divergence::comparison::publish(cx, &state.binary_versions, at, hashes);
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
@@ -222,7 +225,7 @@ impl<S: StateMachine> Node<S> {
     fn report_audit(&mut self) {
         let Node { cx, state, .. } = self;
         if let Some((at, (leader, versions, _))) = state.audits.mismatch() {
-            state.comparison.report(cx, &state.programs, (leader, versions), (None, at));
+            state.comparison.report(cx, &state.binary_versions, leader, versions, None, at);
         }
     }
 }

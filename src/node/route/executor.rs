@@ -1,4 +1,4 @@
-//! Gives orders to the executor, and continues with their results.
+//! Gives tasks to the executor, and continues with their results.
 
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
 use crate::node::compat;
 use crate::node::executor::task::Task;
-use crate::node::executor::{ExecutorCommand, ReadOnlyCall};
+use crate::node::executor::{ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{BackgroundJob, Input, Node, Rejection};
@@ -39,78 +39,80 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Like [`offload`](Node::offload), for a driver that carries out the orders with [`execute`](Node::execute).
+    /// Like [`offload`](Node::offload), for a driver that carries out the tasks with [`execute`](Node::execute).
     #[doc(hidden)]
     pub fn defer_calls(&mut self) {
         self.cx.is_offloaded = true;
-        self.cx.raft.iter_mut().for_each(raft::Raft::let_caller_read);
+        if let Some(raft) = &mut self.cx.raft {
+            raft.let_caller_read();
+        }
     }
 
-    /// Returns whether an order waits for [`execute`](Node::execute), and if so, whether it applies entries.
+    /// Returns whether a task waits for [`execute`](Node::execute), and if so, whether it applies entries.
     #[must_use]
     #[doc(hidden)]
-    pub fn pending_order(&self) -> Option<bool> {
-        self.state.executor.order().map(|order| matches!(order, ExecutorCommand::Apply))
+    pub fn pending_task(&self) -> Option<bool> {
+        self.state.executor.kind().map(|kind| matches!(kind, TaskKind::Apply))
     }
 
-    /// Carries out the pending order as its job would. The returned input must be the next one that the node gets.
+    /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
     #[doc(hidden)]
-    pub fn execute(&mut self, mut goes_on: impl FnMut() -> bool) -> Option<Input> {
+    pub fn execute(&mut self, mut continues: impl FnMut() -> bool) -> Option<Input> {
         let task = self.task()?;
-        let count = self.host.run(task, &mut goes_on);
+        let count = self.host.run(task, &mut continues);
         Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
     }
 
-    /// Lends the state machine to the job of the pending order.
-    pub(crate) fn take_order(&mut self) -> Option<BackgroundJob> {
+    /// Lends the state machine to the job of the pending task.
+    pub(crate) fn take_task_job(&mut self) -> Option<BackgroundJob> {
         let task = self.host.may_lend().then(|| self.task())??;
         Some(BackgroundJob::new(self.cx.config.id, self.host.lend(task)?))
     }
 
-    /// Has an order carried out at the state of the last applied entry: at once, or by the executor.
-    pub(super) fn order_next(&mut self, order: ExecutorCommand) {
+    /// Has a task carried out at the state of the last applied entry: at once, or by the executor.
+    pub(super) fn schedule_next(&mut self, kind: TaskKind) {
         if self.cx.is_offloaded {
-            self.state.executor.next = Some(order);
+            self.state.executor.next = Some(kind);
         } else {
-            self.complete(order, (1, Duration::ZERO));
+            self.complete(kind, 1, Duration::ZERO);
         }
     }
 
-    /// Has an inquiry answered: at once, or by the executor.
-    pub(super) fn inquire(&mut self, id: RequestId, inquiry: ReadOnlyCall) {
+    /// Has a read-only call answered: at once, or by the executor.
+    pub(super) fn call_read_only(&mut self, id: RequestId, call: ReadOnlyCall) {
         if self.cx.is_offloaded {
-            self.state.executor.push(self.cx.now, id, inquiry);
-        } else if self.permit_inquiry(id, &inquiry) {
-            self.answer_inquiry(id, inquiry);
+            self.state.executor.push(self.cx.now, id, call);
+        } else if self.permit_read_only_call(id, &call) {
+            self.answer_read_only_call(id, call);
         }
     }
 
-    /// Gives the executor its next order, if it is idle.
-    pub(in crate::node) fn give_order(&mut self) {
+    /// Gives the executor its next task, if it is idle.
+    pub(in crate::node) fn schedule_task(&mut self) {
         let has_entries = !self.cx.lacks_state && self.state.executor.note_backlog(&self.cx);
         self.answer_renewals();
-        if self.state.executor.order().is_some() {
+        if self.state.executor.kind().is_some() {
             return;
         }
-        let room = self.room_for_inquiries();
-        let order = (self.state.executor.next.take())
-            .or_else(|| self.may_restore().then_some(ExecutorCommand::Restore))
-            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(ExecutorCommand::Freeze))
+        let room = self.room_for_read_only_calls();
+        let kind = (self.state.executor.next.take())
+            .or_else(|| self.may_restore().then_some(TaskKind::Restore))
+            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(TaskKind::Freeze))
             .or_else(|| self.state.executor.choose(has_entries, room));
-        let Some(mut order) = order.filter(|_| self.halted.is_none()) else { return };
-        // No change of the policy is applied during an order.
-        if let ExecutorCommand::Inquire(queued) = &mut order {
-            queued.retain(|(_, id, inquiry)| self.permit_inquiry(*id, inquiry));
+        let Some(mut kind) = kind.filter(|_| self.halted.is_none()) else { return };
+        // No change of the policy is applied during a task.
+        if let TaskKind::ReadOnly(queued) = &mut kind {
+            queued.retain(|(_, id, call)| self.permit_read_only_call(*id, call));
             if queued.is_empty() {
                 return;
             }
         }
-        self.state.executor.begin(self.cx.now, order);
+        self.state.executor.begin(self.cx.now, kind);
     }
 
-    /// Returns the number of inquiries that the next order may have. Those for a database wait instead of being rejected.
-    fn room_for_inquiries(&self) -> usize {
-        match (self.cx.is_on_disk, self.state.fetch.is_current(&self.cx)) {
+    /// Returns the number of read-only calls that the next task may have. Those for a database wait instead of being rejected.
+    fn room_for_read_only_calls(&self) -> usize {
+        match (self.cx.is_on_disk, self.state.state_transfer.is_current(&self.cx)) {
             (false, _) => usize::MAX,
             (true, false) => 0,
             (true, true) => self.state.executor.room_for_frozen(),
@@ -155,22 +157,22 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn task(&self) -> Option<Task> {
-        Some(match self.state.executor.order()? {
-            ExecutorCommand::Apply => Task::Apply {
-                rehearsal: self.cx.cluster_state.rehearsal(),
+        Some(match self.state.executor.kind()? {
+            TaskKind::Apply => Task::Apply {
+                dry_run: self.cx.cluster_state.dry_run(),
                 entries: apart_from_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
                 watched: self.host.watched(self.cx.applied),
             },
-            ExecutorCommand::Inquire(queued) => Task::Inquire {
-                inquiries: queued.iter().map(|(.., inquiry)| inquiry.clone()).collect(),
+            TaskKind::ReadOnly(queued) => Task::ReadOnly {
+                read_only_calls: queued.iter().map(|(.., call)| call.clone()).collect(),
                 context: self.query_context(),
-                services: self.host.services(self.state.control.has_helper),
+                services: self.host.services(self.state.control.driver_runs_jobs),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
-            ExecutorCommand::Examine => Task::Examine(self.state.comparison.examination(&self.cx)),
-            ExecutorCommand::Audit => Task::Audit,
-            ExecutorCommand::Freeze => Task::Freeze,
-            ExecutorCommand::Restore => match self.state.snapshots.task.as_ref()? {
+            TaskKind::HashState => Task::HashState(self.state.comparison.hash_options(&self.cx)),
+            TaskKind::Audit => Task::Audit,
+            TaskKind::Freeze => Task::Freeze,
+            TaskKind::Restore => match self.state.snapshots.task.as_ref()? {
                 SnapshotTask::Restoring(.., snapshot) => Task::Restore(snapshot.state.clone()),
                 SnapshotTask::Building(..)
                 | SnapshotTask::Joining(..)
@@ -183,41 +185,43 @@ impl<S: StateMachine> Node<S> {
         })
     }
 
-    /// Continues after the executor has carried out this many entries or inquiries of its order.
+    /// Continues after the executor has carried out this many entries or read-only calls of its task.
     pub(super) fn handle_executed(&mut self, count: usize) {
-        let Some((order, took)) = self.state.executor.end(self.cx.now) else { return };
+        let Some((kind, took)) = self.state.executor.end(self.cx.now) else { return };
         self.host.take_back();
-        self.complete(order, (count, took));
+        self.complete(kind, count, took);
         // A copy of the state that came too late may be its last owner.
         let leftovers = self.host.take_leftovers();
         self.cx.discard(leftovers.weight(), leftovers);
     }
 
-    fn complete(&mut self, order: ExecutorCommand, (count, took): (usize, Duration)) {
-        match order {
-            ExecutorCommand::Apply => {
+    fn complete(&mut self, kind: TaskKind, count: usize, took: Duration) {
+        match kind {
+            TaskKind::Apply => {
                 let before = self.cx.stats.applied;
                 self.cx.note_work(count);
                 self.apply_committed(self.next_entries(count.min(ENTRIES_MAX)));
                 self.state.proposals.throttle.note_applied(&self.cx, self.cx.stats.applied - before, took);
             }
-            ExecutorCommand::Inquire(queued) => {
+            TaskKind::ReadOnly(queued) => {
                 let mut queued = queued.into_iter();
-                queued.by_ref().take(count).for_each(|(_, id, inquiry)| self.answer_inquiry(id, inquiry));
+                for (_, id, call) in queued.by_ref().take(count) {
+                    self.answer_read_only_call(id, call);
+                }
                 self.state.executor.push_back_unanswered(queued);
             }
-            ExecutorCommand::Examine => self.examine_state(),
-            ExecutorCommand::Audit => {
+            TaskKind::HashState => self.hash_state_at_mark(),
+            TaskKind::Audit => {
                 let (copy, rows) = (self.host.freeze(), self.host.take_row_hasher());
                 self.state.audits.begin(&mut self.cx, copy, rows);
             }
-            ExecutorCommand::Freeze => self.build_snapshot_if_due(),
-            ExecutorCommand::Restore => self.restore_received(None),
+            TaskKind::Freeze => self.build_snapshot_if_due(),
+            TaskKind::Restore => self.restore_received(None),
         }
     }
 
-    /// Rejects the inquiries that have waited too long, or all of them if the node has halted.
-    pub(in crate::node) fn abandon_inquiries(&mut self, is_halted: bool) {
+    /// Rejects the read-only calls that have waited too long, or all of them if the node has halted.
+    pub(in crate::node) fn abandon_read_only_calls(&mut self, is_halted: bool) {
         while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
             let reply = self.cx.reject(if is_halted { Rejection::Halted } else { Rejection::Busy });
             self.state.proposals.answer(&mut self.cx, id, reply);

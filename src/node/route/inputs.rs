@@ -56,7 +56,7 @@ impl<S: StateMachine> Node<S> {
             }
             StoreResult::Upkeep(result) => {
                 if state.repair.handle_result(cx, result) && state.snapshots.task.is_none() {
-                    self.order_snapshot();
+                    self.request_snapshot();
                 }
             }
             StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
@@ -70,10 +70,10 @@ impl<S: StateMachine> Node<S> {
             JobResult::Executed { count } => self.handle_executed(count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
             JobResult::Audited(digest) => self.handle_audited(digest),
-            JobResult::DatabaseChecked { report, request } => {
-                self.handle_tended(report.as_ref().map(|report| (report, request)));
+            JobResult::DatabaseMaintained { report, request } => {
+                self.handle_maintained(report.as_ref().map(|report| (report, request)));
             }
-            JobResult::PieceRead { to, piece } => state.fetch.handle_served(cx, to, piece),
+            JobResult::PieceRead { to, piece } => state.state_transfer.handle_served(cx, to, piece),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
             JobResult::Exported { key, result, data } => state.exports.handle_result(cx, key, result, &data),
             JobResult::PlanFound { job, changes } => state.control.plan_found(job, changes),

@@ -75,7 +75,9 @@ impl<S: StateMachine> Node<S> {
         let hard_state = gate::birth(snapshot.clone()).hard_state.expect("a birth has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("a newborn log contradicts nothing");
-        self.cx.raft.iter_mut().for_each(raft::Raft::campaign_if_alone);
+        if let Some(raft) = &mut self.cx.raft {
+            raft.campaign_if_alone();
+        }
     }
 
     /// Announcement -> join, raft, transfers: the leader takes the missing step for a node.
@@ -92,7 +94,8 @@ impl<S: StateMachine> Node<S> {
         }
         let token = listing.token;
         let is_member = cx.membership().is_some_and(|membership| membership.contains(from));
-        let objection = if is_member { Some(Ok(())) } else { state.programs.objection_to_program(cx, from) };
+        let objection =
+            if is_member { Some(Ok(())) } else { state.binary_versions.objection_to_binary(cx, from) };
         match next_join_step(cx, &state.tracker, from, &listing, life, objection) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),

@@ -245,7 +245,7 @@ impl<S: StateMachine> Node<S> {
                 if node != self.cx.config.id {
                     // Parts of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
-                    self.state.programs.introduce_to(&mut self.cx, node);
+                    self.state.binary_versions.introduce_to(&mut self.cx, node);
                     self.state.gossiping.introduce_to(&mut self.cx, node);
                     self.state.lease_timer.share_time(&self.cx);
                     self.state.join.note_connected(&self.cx);
@@ -267,7 +267,7 @@ impl<S: StateMachine> Node<S> {
         if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
             return cx.event(Event::MessageDenied { from });
         }
-        if state.programs.is_from_other_machine(cx, from, &message) {
+        if state.binary_versions.is_from_other_machine(cx, from, &message) {
             return;
         }
         state.diagnosis.hear(from);
@@ -330,7 +330,7 @@ impl<S: StateMachine> Node<S> {
             PeerMessage::ProbeAnswer { probe, commit } => {
                 state.readiness.handle_answer(cx, from, probe, commit)
             }
-            PeerMessage::Introduction(introduction) => state.programs.meet(cx, from, introduction),
+            PeerMessage::Introduction(introduction) => state.binary_versions.meet(cx, from, introduction),
             PeerMessage::Behind => state.proposals.throttle.note_behind(cx, from),
             PeerMessage::OlderCluster { node, is_final } => {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
@@ -397,7 +397,7 @@ impl<S: StateMachine> Node<S> {
             self.begin_membership();
         }
         if released.snapshot {
-            self.state.fetch.note_checkpoint(&self.cx);
+            self.state.state_transfer.note_checkpoint(&self.cx);
         }
     }
 

@@ -91,7 +91,7 @@ impl<S: StateMachine> Node<S> {
             }
             _ if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
             NodeRequest::Snapshot => {
-                self.order_snapshot();
+                self.request_snapshot();
                 self.health_reply()
             }
             NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
@@ -178,10 +178,10 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
         }
-        if self.state.proposals.under_way() + self.inquiries_on_full_disk() >= limits.proposals_max {
+        if self.state.proposals.under_way() + self.size_checks_waiting() >= limits.proposals_max {
             return Err(Rejection::Busy);
         }
-        if proposal.command().is_some() && !self.state.programs.knows_version(&self.cx) {
+        if proposal.command().is_some() && !self.state.binary_versions.knows_version(&self.cx) {
             return Err(Rejection::Busy);
         }
         if has_command(proposal) && !self.state.proposals.throttle.has_room() {
@@ -192,14 +192,14 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
-    fn inquiries_on_full_disk(&self) -> usize {
-        if self.state.snapshots.lacks_room() { self.state.executor.waiting().0 } else { 0 }
+    fn size_checks_waiting(&self) -> usize {
+        if self.state.snapshots.lacks_room() { self.state.executor.waiting().requests } else { 0 }
     }
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
     fn accept(&mut self, id: RequestId, submitted: Submitted) {
         if self.state.snapshots.lacks_room() && has_command(&submitted.proposal) {
-            self.inquire(id, ReadOnlyCall::Grows(submitted));
+            self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
             self.state.proposals.push(&self.cx, id, submitted);
         }

@@ -9,7 +9,7 @@ use crate::base::id::{NodeId, Term};
 use crate::base::machine::Machine;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
-use crate::node::executor::ExecutorCommand;
+use crate::node::executor::TaskKind;
 use crate::node::executor::calls::Unrestored;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
@@ -37,7 +37,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Builds a snapshot as soon as possible, unless the last one covers every entry that this node has applied.
-    pub(in crate::node) fn order_snapshot(&mut self) {
+    pub(in crate::node) fn request_snapshot(&mut self) {
         let latest = self.cx.snapshot.as_ref().map(|latest| latest.at.index);
         if latest < Some(self.cx.applied) {
             self.state.snapshots.retry_unreadable();
@@ -48,7 +48,7 @@ impl<S: StateMachine> Node<S> {
     /// Message -> transfers. Reports a snapshot that is above the limit.
     pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
         let Node { cx, state, .. } = self;
-        let excessive = excessive_length(cx, (&state.join, &state.snapshots), from, &message);
+        let excessive = excessive_length(cx, &state.join, &state.snapshots, from, &message);
         if let Some(bytes) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
             let limit = cx.config.limits.snapshot_state_bytes_max;
             state.snapshots.refuse(cx.now, NotReady::SnapshotTooLarge { bytes, limit });
@@ -62,14 +62,14 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn finish_incoming_snapshot(&mut self) {
         let complete =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
-        let Some((from, parcel, parts)) = complete else { return };
-        if self.cx.is_large(parcel.length) {
-            let (decoder, rules) = (self.inline_decoder(), self.state.programs.own.clone());
-            self.cx.jobs.begin_to_join(parts, parcel.checksum, decoder, rules);
-            return self.state.snapshots.hand_out(&mut self.cx, SnapshotTask::Joining(from, parcel));
+        let Some((from, meta, parts)) = complete else { return };
+        if self.cx.is_large(meta.length) {
+            let (decoder, rules) = (self.inline_decoder(), self.state.binary_versions.own.clone());
+            self.cx.jobs.begin_to_join(parts, meta.checksum, decoder, rules);
+            return self.state.snapshots.hand_out(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
-        let state = jobs::join(parts, parcel.checksum);
-        self.state.snapshots.handle_joined(&mut self.cx, from, parcel, state);
+        let state = jobs::join(parts, meta.checksum);
+        self.state.snapshots.handle_joined(&mut self.cx, from, meta, state);
     }
 
     /// Returns the decoder of a state machine on this task. The executor needs none.
@@ -83,14 +83,14 @@ impl<S: StateMachine> Node<S> {
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
                 if state.is_empty() {
-                    self.state.fetch.tend_soon(cx);
+                    self.state.state_transfer.maintain_soon(cx);
                 } else {
                     self.state.audits.note_length(cx, state.len());
                 }
                 snapshots.save_own(cx, Snapshot { at, membership, state })
             }
-            Some(SnapshotTask::Joining(from, parcel)) => {
-                snapshots.handle_joined(cx, from, parcel, Some(state).filter(|state| !state.is_empty()))
+            Some(SnapshotTask::Joining(from, meta)) => {
+                snapshots.handle_joined(cx, from, meta, Some(state).filter(|state| !state.is_empty()))
             }
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
             other @ (Some(
@@ -162,13 +162,15 @@ impl<S: StateMachine> Node<S> {
         let ((from, term), mut admitted) = self.admit_received((*from, *term), snapshot);
         let snapshot = snapshot.clone();
         if admitted == Err(Refusal::SnapshotBehind) && self.cx.skips_to(snapshot.at.index) {
-            self.cx.raft.iter_mut().for_each(|raft| raft.commit_snapshot(snapshot.at));
+            if let Some(raft) = &mut self.cx.raft {
+                raft.commit_snapshot(snapshot.at);
+            }
             if !self.has_durable_entry(snapshot.at) {
                 return false;
             }
             admitted = Ok(());
         }
-        match admitted.map(|()| self.state.programs.check_snapshot(&snapshot)) {
+        match admitted.map(|()| self.state.binary_versions.check_snapshot(&snapshot)) {
             Ok(Ok(())) => return true,
             Ok(Err(other)) => self.halt(Halt::OtherRules(other)),
             Err(Refusal::SnapshotBehind) => transfer_done(&mut self.cx, from, term, &snapshot),
@@ -187,7 +189,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
     /// longer install the snapshot.
     pub(super) fn is_replacing_state(&self) -> bool {
-        matches!(self.state.executor.order(), Some(ExecutorCommand::Restore))
+        matches!(self.state.executor.kind(), Some(TaskKind::Restore))
             || matches!(self.state.snapshots.task, Some(SnapshotTask::Installing(..)))
     }
 
@@ -211,8 +213,8 @@ impl<S: StateMachine> Node<S> {
                 self.state.snapshots.refuse(self.cx.now, NotReady::SnapshotUnreadable);
                 self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
-            Err(Unrestored::Panic(message)) => {
-                self.halt(Halt::StateMachineFailed(failure_in(&snapshot, message)))
+            Err(Unrestored::Panic(panic)) => {
+                self.halt(Halt::StateMachineFailed(failure_in(&snapshot, panic.message)))
             }
         }
         self.cx.discard(snapshot.state.len(), snapshot);
@@ -283,7 +285,7 @@ impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn resume(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
         self.replace_state(&snapshot, None).map_err(|unrestored| match unrestored {
             Unrestored::Error(error) => StartError::Snapshot(error),
-            Unrestored::Panic(message) => failure_in(&snapshot, message).into(),
+            Unrestored::Panic(panic) => failure_in(&snapshot, panic.message).into(),
         })?;
         self.note_restored(snapshot.at);
         self.state.audits.note_length(&mut self.cx, snapshot.state.len());

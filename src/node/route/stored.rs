@@ -26,15 +26,15 @@ impl<S: StateMachine> Node<S> {
 
     /// Checks the database of a node that starts. It may lack the state only if another node can lead.
     pub(in crate::node) fn check_database(&mut self, is_alone: bool) -> Result<(), StartError> {
-        let Some(replica) = self.cx.jobs.replica.clone() else { return Ok(()) };
+        let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
-        self.state.fetch.note_checkpoint(&self.cx);
-        let upkeep = self.state.fetch.begin_round(&self.cx);
-        let (report, request) = replica.tend(upkeep).map_err(DatabaseError::Failed)?;
+        self.state.state_transfer.note_checkpoint(&self.cx);
+        let maintenance = self.state.state_transfer.begin_round(&self.cx);
+        let (report, request) = database.maintain(maintenance).map_err(DatabaseError::from)?;
         if let Some(gap) = report.gap.filter(|_| is_alone) {
             return Err(DatabaseError::Gap(gap).into());
         }
-        self.handle_tended(Some((&report, request)));
+        self.handle_maintained(Some((&report, request)));
         Ok(())
     }
 
@@ -49,8 +49,10 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
         let Node { cx, state, .. } = self;
         match message {
-            StateMessage::Request(number, request) => state.fetch.handle_request(cx, from, number, request),
-            StateMessage::Piece(number, piece) => state.fetch.handle_piece(cx, from, number, piece),
+            StateMessage::Request(number, request) => {
+                state.state_transfer.handle_request(cx, from, number, request)
+            }
+            StateMessage::Piece(number, piece) => state.state_transfer.handle_piece(cx, from, number, piece),
             StateMessage::WantsSnapshot(index) => self.send_snapshot_from(from, index),
         }
     }
@@ -72,11 +74,11 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    pub(super) fn handle_tended(&mut self, report: Option<(&Report, Bytes)>) {
+    pub(super) fn handle_maintained(&mut self, report: Option<(&Report, Bytes)>) {
         let found = report.as_ref().map(|(report, _)| (*report).clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
         let report = report.filter(|_| !self.is_replacing_state());
-        if self.state.fetch.end_round(&mut self.cx, report) {
+        if self.state.state_transfer.end_round(&mut self.cx, report) {
             self.cx.timer = self.cx.timer.into_iter().chain(found.deadline.map(ClusterTime::reaching)).min();
             self.state.audits.note_rows(&self.cx, found.size);
         }

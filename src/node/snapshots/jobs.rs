@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::application::state_machine::stored::Replica;
+use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 use crate::base::effort;
 use crate::base::primitives::{lock, to_u64};
@@ -32,7 +32,7 @@ pub(in crate::node) struct Jobs {
     /// Jobs on copies of the state that wait for the driver.
     pub(in crate::node) background: VecDeque<Work>,
     /// The database of a state on disk.
-    pub(in crate::node) replica: Option<Replica>,
+    pub(in crate::node) database: Option<DatabaseHandle>,
     /// The data of the [exports](crate::node::backup::exports) in progress.
     pub(in crate::node) exports: BTreeMap<u64, Arc<Mutex<Export>>>,
     /// Checksums of the snapshot in progress, and of the latest one.
@@ -65,9 +65,12 @@ impl Jobs {
     ) {
         (self.next_checksum, self.failure) = Default::default();
         let (checksum, failure) = (Arc::clone(&self.next_checksum), Arc::clone(&self.failure));
-        let replica = self.replica.clone();
+        let database = self.database.clone();
         self.begin(move || {
-            let synced = replica.as_ref().map_or(Ok(()), Replica::sync).map_err(RestoreError);
+            let synced = database
+                .as_ref()
+                .map_or(Ok(()), DatabaseHandle::sync)
+                .map_err(|error| RestoreError(error.message));
             let state =
                 synced.and_then(|()| encode()).map_err(|error| failure.set(error.0)).unwrap_or_default();
             checksum.get_or_init(|| xxh3_64(&state));
@@ -128,7 +131,9 @@ impl Jobs {
 /// Joins the parts of a state, if it has this checksum. Each part is freed as soon as it is copied.
 pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
     let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
-    parts.into_iter().for_each(|part| whole.extend_from_slice(&part));
+    for part in parts {
+        whole.extend_from_slice(&part);
+    }
     (xxh3_64(&whole) == checksum).then(|| whole.freeze())
 }
 
@@ -137,9 +142,9 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
     if ClusterState::rules_in(snapshot).ok()?.is_some_and(|in_force| rules.check(&in_force).is_err()) {
         return None;
     }
-    let (ledger, state) = ClusterState::restore(snapshot).ok()?;
-    let decoded = catch_panic(|| decoder.decode(ledger.version(), state)).ok()?.ok()?;
-    Some((ledger, decoded))
+    let (cluster_state, state) = ClusterState::restore(snapshot).ok()?;
+    let decoded = catch_panic(|| decoder.decode(cluster_state.version(), state)).ok()?.ok()?;
+    Some((cluster_state, decoded))
 }
 
 /// Counts the effort to decode a state in a step of the node.

@@ -156,7 +156,8 @@ impl Snapshots {
     /// Notes that the state at this index was read back.
     pub(super) fn note_readable(&mut self, at: LogIndex) {
         if self.unreadable.take_if(|unreadable| *unreadable < at).is_some() {
-            (self.waits_until, self.pause) = (None, Duration::ZERO);
+            self.waits_until = None;
+            self.pause = Duration::ZERO;
         }
     }
 
@@ -209,13 +210,15 @@ impl Snapshots {
         self.waits_until = None;
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
-        (cx.applied_bytes, self.is_wanted) = (0, false);
+        cx.applied_bytes = 0;
+        self.is_wanted = false;
         self.hand_out(cx, SnapshotTask::Building(at, membership));
     }
 
     /// Asks the driver to run the job that was begun for this task.
     pub(super) fn hand_out(&mut self, cx: &mut Context, task: SnapshotTask) {
-        (self.task, cx.has_garbage) = (Some(task), false);
+        self.task = Some(task);
+        cx.has_garbage = false;
         cx.outputs.push_back(Output::BuildSnapshot);
     }
 
@@ -229,7 +232,7 @@ impl Snapshots {
     /// Saves a snapshot that this node has built. It has no state if it could not be read back.
     pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
-            // The next round of upkeep reports the error of a database.
+            // The next round of maintenance reports the error of a database.
             if !cx.is_on_disk {
                 let reason = cx.jobs.failure();
                 self.note_unreadable(cx, snapshot.at.index, reason);
@@ -294,7 +297,8 @@ impl Snapshots {
 
     fn postpone_snapshot(&mut self, cx: &Context) {
         self.pause = (self.pause * 2).clamp(PAUSE.0, PAUSE.1);
-        (self.task, self.is_wanted) = (None, true);
+        self.task = None;
+        self.is_wanted = true;
         self.waits_until = Some(cx.now + self.pause);
     }
 
@@ -303,13 +307,13 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        parcel: SnapshotMeta,
+        meta: SnapshotMeta,
         state: Option<Bytes>,
     ) {
         let Some(state) = state else { return cx.count_refusal(from, Refusal::MalformedSnapshot) };
-        cx.jobs.expect_checksum(parcel.checksum);
-        let snapshot = Snapshot { at: parcel.at, membership: parcel.membership, state };
-        self.save(cx, snapshot, |snapshot| SnapshotTask::Receiving(from, parcel.term, snapshot));
+        cx.jobs.expect_checksum(meta.checksum);
+        let snapshot = Snapshot { at: meta.at, membership: meta.membership, state };
+        self.save(cx, snapshot, |snapshot| SnapshotTask::Receiving(from, meta.term, snapshot));
     }
 
     /// Notes that the snapshot of a leader has replaced the state.

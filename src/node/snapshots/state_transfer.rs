@@ -1,4 +1,4 @@
-//! The node's side of a [state on disk](crate::state_machine::Stored): its upkeep, and fetching it from another node.
+//! The node's side of a [state on disk](crate::state_machine::Stored): its maintenance, and fetching it from another node.
 //!
 //! ```text
 //!   start, or snapshot restored ─► job: check ─► the database has the state
@@ -28,7 +28,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::{Replica, Report, StateGap, Upkeep};
+use crate::application::state_machine::CallError;
+use crate::application::state_machine::stored::{DatabaseHandle, Maintenance, Report, StateGap};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
@@ -40,7 +41,7 @@ use crate::node::parts::Part;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::message::{PeerMessage, StateMessage};
 
-/// Interval between rounds of upkeep.
+/// Interval between rounds of maintenance.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Size of a piece, in chunks of a snapshot, and its maximum in bytes.
 const PARTS_PER_PIECE: u64 = 4;
@@ -50,11 +51,11 @@ const TRIES_MAX: u32 = 3;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
 const STALLED_FACTOR: u32 = 4;
 
-/// The upkeep of this node's database.
+/// The maintenance of this node's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Fetch {
+pub(in crate::node) struct StateTransfer {
     /// Time of the next round, unless one is running.
-    tends_at: Instant,
+    maintains_at: Instant,
     /// Whether a round is running, and if so, whether it checks the present snapshot.
     running: Option<bool>,
     /// Index of the durable snapshot.
@@ -91,7 +92,7 @@ struct Transfer {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct StateChunk(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
 
-impl Fetch {
+impl StateTransfer {
     /// Returns why the node is fetching its state, and the bytes that it has received.
     pub(in crate::node) fn progress(&self) -> Option<(StateGap, u64)> {
         self.transfer.as_ref().map(|transfer| (transfer.gap, transfer.bytes))
@@ -106,22 +107,23 @@ impl Fetch {
     pub(in crate::node) fn note_checkpoint(&mut self, cx: &Context) {
         self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |latest| latest.at.index);
         if cx.lacks_state {
-            self.tend_soon(cx);
+            self.maintain_soon(cx);
         }
     }
 
     /// Begins a round as soon as possible.
-    pub(in crate::node) fn tend_soon(&mut self, cx: &Context) {
-        self.tends_at = cx.now;
+    pub(in crate::node) fn maintain_soon(&mut self, cx: &Context) {
+        self.maintains_at = cx.now;
     }
 
     /// Returns the next round, and counts it as running.
-    pub(in crate::node) fn begin_round(&mut self, cx: &Context) -> Upkeep {
+    pub(in crate::node) fn begin_round(&mut self, cx: &Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
         let checks = cx.lacks_state && self.checkpoint >= cx.applied;
-        (self.running, self.tends_at) = (Some(checks), cx.now + INTERVAL);
+        self.running = Some(checks);
+        self.maintains_at = cx.now + INTERVAL;
         let piece = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.piece.take());
-        Upkeep {
+        Maintenance {
             checkpoint: self.checkpoint,
             checks: checks.then(|| cx.last_index()),
             piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
@@ -140,9 +142,9 @@ impl Fetch {
             if let Some(Transfer { source, bytes, .. }) = self.transfer.take() {
                 // The source releases its view when it sees this request.
                 self.number += 1;
-                source
-                    .into_iter()
-                    .for_each(|source| send(cx, source, StateMessage::Request(self.number, request.clone())));
+                if let Some(source) = source {
+                    send(cx, source, StateMessage::Request(self.number, request.clone()));
+                }
                 cx.event(Event::StateFetched { bytes });
             }
             return true;
@@ -162,7 +164,8 @@ impl Fetch {
                 bytes,
             }
         });
-        (transfer.gap, transfer.request) = (gap, request);
+        transfer.gap = gap;
+        transfer.request = request;
         if let Some((_, pause)) = report.stored {
             transfer.tries = 0;
             transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
@@ -184,10 +187,12 @@ impl Fetch {
             return;
         };
         if transfer.tries == 0 {
-            (self.number, transfer.sent_at) = (self.number + 1, cx.now);
+            self.number += 1;
+            transfer.sent_at = cx.now;
         }
         let patience = cx.election_timeout() * (1 << transfer.tries.min(TRIES_MAX));
-        (transfer.sends_at, transfer.tries) = (Some(cx.now + patience), transfer.tries.saturating_add(1));
+        transfer.sends_at = Some(cx.now + patience);
+        transfer.tries = transfer.tries.saturating_add(1);
         send(cx, source, StateMessage::Request(self.number, transfer.request.clone()));
         if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {
             send(cx, leader, StateMessage::WantsSnapshot(self.head));
@@ -204,10 +209,13 @@ impl Fetch {
         };
         let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
         if piece.is_empty() {
-            (self.number, transfer.sends_at) = (self.number + 1, Some(cx.now));
+            self.number += 1;
+            transfer.sends_at = Some(cx.now);
             return;
         }
-        (transfer.piece, transfer.sends_at, self.tends_at) = (Some(StateChunk(from, piece)), None, cx.now);
+        transfer.piece = Some(StateChunk(from, piece));
+        transfer.sends_at = None;
+        self.maintains_at = cx.now;
     }
 
     /// Begins the job that reads a piece for a member, unless one is running.
@@ -229,8 +237,8 @@ impl Fetch {
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
         let bytes = to_usize(bytes);
         let is_latest = is_latest(cx);
-        run(cx, JobResult::PieceRead { to: from, piece: Bytes::new() }, move |replica| {
-            let piece = replica.serve(from, &request, bytes, is_latest)?;
+        run(cx, JobResult::PieceRead { to: from, piece: Bytes::new() }, move |database| {
+            let piece = database.serve(from, &request, bytes, is_latest)?;
             Ok(JobResult::PieceRead { to: from, piece })
         });
     }
@@ -260,29 +268,29 @@ fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
 fn run(
     cx: &mut Context,
     not_run: JobResult,
-    work: impl FnOnce(&Replica) -> Result<JobResult, String> + Send + 'static,
+    work: impl FnOnce(&DatabaseHandle) -> Result<JobResult, CallError> + Send + 'static,
 ) {
-    let Some(replica) = cx.jobs.replica.clone() else { return };
-    let work = move || work(&replica).unwrap_or_else(JobResult::DatabaseFailed);
+    let Some(database) = cx.jobs.database.clone() else { return };
+    let work = move || work(&database).unwrap_or_else(|error| JobResult::DatabaseFailed(error.message));
     cx.jobs.background.push_back(Work::on_copy(not_run, work));
 }
 
-impl Part for Fetch {
+impl Part for StateTransfer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let tends_at =
-            (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(self.tends_at);
-        tends_at.into_iter().chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at)).min()
+        let maintains_at =
+            (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(self.maintains_at);
+        maintains_at.into_iter().chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at)).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.transfer.as_ref().and_then(|transfer| transfer.sends_at).is_some_and(|at| at <= cx.now) {
             self.send_request(cx);
         }
-        if cx.is_on_disk && cx.raft.is_some() && self.running.is_none() && self.tends_at <= cx.now {
-            let upkeep = self.begin_round(cx);
-            run(cx, JobResult::DatabaseChecked { report: None, request: Bytes::new() }, move |replica| {
-                let (report, request) = replica.tend(upkeep)?;
-                Ok(JobResult::DatabaseChecked { report: Some(report), request })
+        if cx.is_on_disk && cx.raft.is_some() && self.running.is_none() && self.maintains_at <= cx.now {
+            let maintenance = self.begin_round(cx);
+            run(cx, JobResult::DatabaseMaintained { report: None, request: Bytes::new() }, move |database| {
+                let (report, request) = database.maintain(maintenance)?;
+                Ok(JobResult::DatabaseMaintained { report: Some(report), request })
             });
         }
     }

@@ -110,11 +110,12 @@ fn entries_after_a_snapshot_stay_until_the_follower_that_receives_it_has_them() 
 
     let alive = || answer(Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });
     let outputs = told_by_learner(&mut node, alive());
-    let Some(Message::Transfer(SnapshotMessage::Part { parcel, .. })) = messages(&outputs).first().copied()
+    let Some(Message::Transfer(SnapshotMessage::Part { parcel: meta, .. })) =
+        messages(&outputs).first().copied()
     else {
         panic!("{outputs:?}")
     };
-    let (term, at, until) = (parcel.term, parcel.at, parcel.length);
+    let (term, at, until) = (meta.term, meta.at, meta.length);
     write(&mut node);
     let received = SnapshotMessage::Received { term, at, until, is_done: true };
     told_by_learner(&mut node, Message::Transfer(received));
@@ -168,7 +169,8 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
     assert!(node.state.snapshots.deadline(&node.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
-    (node.state.snapshots.waits_until, node.state.snapshots.too_long) = (None, 0);
+    node.state.snapshots.waits_until = None;
+    node.state.snapshots.too_long = 0;
     node.consider_snapshot();
     settle(&mut node);
     assert!(matches!(execute(&mut node, put), Some(Reply::Done { .. })), "there was room for a snapshot");

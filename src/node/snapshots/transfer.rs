@@ -47,7 +47,7 @@ const RETRIES_MAX: u32 = 5;
 /// Snapshot that is being sent.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Outgoing {
-    parcel: SnapshotMeta,
+    meta: SnapshotMeta,
     #[serde(serialize_with = "payload::snapshot")]
     state: Bytes,
     /// Number of bytes that the follower has acknowledged.
@@ -68,7 +68,7 @@ struct Outgoing {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Incoming {
     from: NodeId,
-    parcel: SnapshotMeta,
+    meta: SnapshotMeta,
     state: Received,
     /// Parts that have overtaken an earlier one, by offset.
     early: BTreeMap<u64, SnapshotChunk>,
@@ -99,7 +99,7 @@ impl Received {
 impl Incoming {
     /// Adds a part, and those that have overtaken it.
     fn add(&mut self, offset: u64, bytes: &[u8]) {
-        let fits = to_u64(bytes.len()) <= self.parcel.length.saturating_sub(offset);
+        let fits = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
         }
@@ -115,6 +115,13 @@ impl Incoming {
             self.early.pop_last();
         }
     }
+}
+
+/// A part of a snapshot that has arrived.
+struct Chunk {
+    meta: SnapshotMeta,
+    offset: u64,
+    bytes: Bytes,
 }
 
 /// Snapshot transfers from and to this node.
@@ -134,7 +141,7 @@ impl Transfers {
 
     /// Iterates over the nodes that receive a snapshot, each with the index of that snapshot.
     pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
-        self.outgoing.iter().map(|(node, outgoing)| (*node, outgoing.parcel.at.index))
+        self.outgoing.iter().map(|(node, outgoing)| (*node, outgoing.meta.at.index))
     }
 
     /// Iterates over the states that are being sent.
@@ -172,7 +179,7 @@ impl Transfers {
 
     fn transfer(&mut self, cx: &mut Context, to: NodeId) {
         let (Some(snapshot), Some(standing)) = (&cx.snapshot, cx.standing()) else { return };
-        let parcel = SnapshotMeta {
+        let meta = SnapshotMeta {
             term: standing.term,
             at: snapshot.at,
             membership: snapshot.membership.clone(),
@@ -183,7 +190,7 @@ impl Transfers {
         let again_at = cx.now + transfer_patience(cx);
         let (window, is_probing) = (Window::default(), false);
         let outgoing = Outgoing {
-            parcel,
+            meta,
             state,
             acknowledged: 0,
             sent: 0,
@@ -206,13 +213,13 @@ impl Transfers {
         let [limit, piece] = [outgoing.window.limit(), outgoing.window.piece()].map(to_u64);
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
         let window = outgoing.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
-        let is_first = |outgoing: &Outgoing| outgoing.parcel.length == 0 && outgoing.sent == 0;
-        while outgoing.sent < outgoing.parcel.length.min(window) || is_first(outgoing) {
+        let is_first = |outgoing: &Outgoing| outgoing.meta.length == 0 && outgoing.sent == 0;
+        while outgoing.sent < outgoing.meta.length.min(window) || is_first(outgoing) {
             let offset = outgoing.sent;
-            let end = outgoing.parcel.length.min(offset + part_bytes);
+            let end = outgoing.meta.length.min(offset + part_bytes);
             let bytes = outgoing.state.slice(to_usize(offset)..to_usize(end));
-            let parcel = outgoing.parcel.clone();
-            cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset, bytes }));
+            let meta = outgoing.meta.clone();
+            cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
             outgoing.sent = end;
             if end == offset {
                 break;
@@ -229,8 +236,8 @@ impl Transfers {
         message: SnapshotMessage,
     ) {
         match message {
-            SnapshotMessage::Part { parcel, offset, bytes } => {
-                self.part_arrives(cx, join, snapshots, from, parcel, (offset, &bytes))
+            SnapshotMessage::Part { parcel: meta, offset, bytes } => {
+                self.part_arrives(cx, join, snapshots, from, Chunk { meta, offset, bytes })
             }
             SnapshotMessage::Received { term, at, until, is_done } => {
                 self.part_acknowledged(cx, from, term, at, until, is_done);
@@ -249,7 +256,7 @@ impl Transfers {
     ) {
         let again_at = cx.now + transfer_patience(cx);
         let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
-        if (outgoing.parcel.term, outgoing.parcel.at) != (term, at) || until > outgoing.parcel.length {
+        if (outgoing.meta.term, outgoing.meta.at) != (term, at) || until > outgoing.meta.length {
             return;
         }
         if is_done {
@@ -257,13 +264,14 @@ impl Transfers {
         }
         if until == 0 && outgoing.acknowledged > 0 {
             // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
-            (outgoing.acknowledged, outgoing.sent) = (0, 0);
+            outgoing.acknowledged = 0;
+            outgoing.sent = 0;
         }
         let is_echo = core::mem::take(&mut outgoing.is_probing);
         if is_echo && until == outgoing.acknowledged {
             outgoing.sent = until;
         }
-        if until > outgoing.acknowledged || until == outgoing.parcel.length {
+        if until > outgoing.acknowledged || until == outgoing.meta.length {
             // What an earlier leader has sent says nothing about this link.
             outgoing.window.acknowledge(
                 cx.now,
@@ -271,7 +279,8 @@ impl Transfers {
             );
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
-            (outgoing.again_at, outgoing.retries) = (again_at, 0);
+            outgoing.again_at = again_at;
+            outgoing.retries = 0;
         }
         self.send_parts(cx, from);
     }
@@ -293,8 +302,11 @@ impl Transfers {
     fn probe(&mut self, cx: &mut Context, to: NodeId) {
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
         outgoing.is_probing = true;
-        let (parcel, offset) = (outgoing.parcel.clone(), outgoing.parcel.length);
-        cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
+        let (meta, offset) = (outgoing.meta.clone(), outgoing.meta.length);
+        cx.send_to(
+            to,
+            PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes: Bytes::new() }),
+        );
     }
 
     fn part_arrives(
@@ -303,15 +315,15 @@ impl Transfers {
         join: &JoinState,
         snapshots: &Snapshots,
         from: NodeId,
-        parcel: SnapshotMeta,
-        (offset, bytes): (u64, &[u8]),
+        chunk: Chunk,
     ) {
-        match admit_parcel(cx, join, snapshots, from, &parcel) {
+        let Chunk { meta, offset, bytes } = chunk;
+        match admit_snapshot(cx, join, snapshots, from, &meta) {
             Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return acknowledge(cx, from, &parcel, 0, true),
+            Err(Refusal::SnapshotBehind) => return acknowledge(cx, from, &meta, 0, true),
             Err(refusal) => return cx.count_refusal(from, refusal),
         }
-        if parcel.length > cx.config.limits.snapshot_state_bytes_max {
+        if meta.length > cx.config.limits.snapshot_state_bytes_max {
             return cx.count_refusal(from, Refusal::MalformedSnapshot);
         }
         if snapshots.refuses(cx.now) {
@@ -321,29 +333,30 @@ impl Transfers {
             SnapshotTask::Joining(_, SnapshotMeta { at, .. })
             | SnapshotTask::Receiving(_, _, Snapshot { at, .. })
             | SnapshotTask::Restoring(_, _, Snapshot { at, .. })
-            | SnapshotTask::Installing(_, _, Snapshot { at, .. }) => *at == parcel.at,
+            | SnapshotTask::Installing(_, _, Snapshot { at, .. }) => *at == meta.at,
             SnapshotTask::Building(..)
             | SnapshotTask::Saving(_)
             | SnapshotTask::Freeing
             | SnapshotTask::Recording => false,
         };
         if snapshots.task.as_ref().is_some_and(is_saved) {
-            return acknowledge(cx, from, &parcel, parcel.length, false);
+            return acknowledge(cx, from, &meta, meta.length, false);
         }
-        let same = |incoming: &mut Incoming| incoming.parcel.is_same_state(&parcel);
+        let same = |incoming: &mut Incoming| incoming.meta.is_same_state(&meta);
         let mut incoming = self.incoming.take_if(same).unwrap_or_else(|| Incoming {
             from,
-            parcel: parcel.clone(),
+            meta: meta.clone(),
             state: Received::default(),
             early: BTreeMap::new(),
         });
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
-        (incoming.from, incoming.parcel.term) = (from, parcel.term);
-        incoming.add(offset, bytes);
+        incoming.from = from;
+        incoming.meta.term = meta.term;
+        incoming.add(offset, &bytes);
         let have = incoming.state.length;
         self.incoming = Some(incoming);
-        acknowledge(cx, from, &parcel, have, false);
+        acknowledge(cx, from, &meta, have, false);
     }
 
     pub(in crate::node) fn bytes_received(&self) -> u64 {
@@ -358,10 +371,10 @@ impl Transfers {
         join: &JoinState,
         snapshots: &Snapshots,
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
-        let Incoming { from, parcel, state, .. } = self.incoming.as_ref()?;
-        if state.length < parcel.length {
-            let is_passed = cx.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit);
-            if is_passed && !cx.skips_to(parcel.at.index) {
+        let Incoming { from, meta, state, .. } = self.incoming.as_ref()?;
+        if state.length < meta.length {
+            let is_passed = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
+            if is_passed && !cx.skips_to(meta.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -374,15 +387,15 @@ impl Transfers {
             self.discard_incoming(cx);
             return None;
         }
-        let (from, parcel) = (*from, parcel.clone());
-        if let Err(refusal) = admit_parcel(cx, join, snapshots, from, &parcel) {
+        let (from, meta) = (*from, meta.clone());
+        if let Err(refusal) = admit_snapshot(cx, join, snapshots, from, &meta) {
             if refusal == Refusal::SnapshotBehind {
-                acknowledge(cx, from, &parcel, parcel.length, true);
+                acknowledge(cx, from, &meta, meta.length, true);
             }
             self.discard_incoming(cx);
             return None;
         }
-        Some((from, parcel, self.incoming.take()?.state.into_parts()))
+        Some((from, meta, self.incoming.take()?.state.into_parts()))
     }
 }
 
@@ -402,7 +415,9 @@ impl Part for Transfers {
             outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
         };
         let asked: Vec<NodeId> = self.outgoing.iter_mut().filter_map(is_due).collect();
-        asked.into_iter().for_each(|node| self.probe(cx, node));
+        for node in asked {
+            self.probe(cx, node);
+        }
         let late: Vec<NodeId> = (self.outgoing.iter())
             .filter(|(_, outgoing)| outgoing.again_at <= now)
             .map(|(node, _)| *node)
@@ -421,7 +436,9 @@ impl Part for Transfers {
 
     /// Ends all transfers when this node loses leadership. The next leader can resume them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
-        core::mem::take(&mut self.outgoing).into_values().for_each(|outgoing| discard_outgoing(cx, outgoing));
+        for outgoing in core::mem::take(&mut self.outgoing).into_values() {
+            discard_outgoing(cx, outgoing);
+        }
         self.admitted.clear();
     }
 
@@ -445,32 +462,33 @@ fn transfer_patience(cx: &Context) -> Duration {
 }
 
 fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
-    if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.parcel.at) {
-        cx.discard(outgoing.parcel.length, outgoing.state);
+    if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.meta.at) {
+        cx.discard(outgoing.meta.length, outgoing.state);
     }
 }
 
 /// Returns the length of the snapshot in a message, if this node needs it but it is above the limit.
 pub(in crate::node) fn excessive_length(
     cx: &Context,
-    (join, snapshots): (&JoinState, &Snapshots),
+    join: &JoinState,
+    snapshots: &Snapshots,
     from: NodeId,
     message: &SnapshotMessage,
 ) -> Option<u64> {
-    let SnapshotMessage::Part { parcel, .. } = message else { return None };
-    let is_excessive = parcel.length > cx.config.limits.snapshot_state_bytes_max;
-    (is_excessive && admit_parcel(cx, join, snapshots, from, parcel).is_ok()).then_some(parcel.length)
+    let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
+    let is_excessive = meta.length > cx.config.limits.snapshot_state_bytes_max;
+    (is_excessive && admit_snapshot(cx, join, snapshots, from, meta).is_ok()).then_some(meta.length)
 }
 
 /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
-fn admit_parcel(
+fn admit_snapshot(
     cx: &Context,
     join: &JoinState,
     snapshots: &Snapshots,
     from: NodeId,
-    parcel: &SnapshotMeta,
+    meta: &SnapshotMeta,
 ) -> Result<(), Refusal> {
-    let SnapshotMeta { term, at, membership, .. } = parcel;
+    let SnapshotMeta { term, at, membership, .. } = meta;
     if let Some(raft) = &cx.raft {
         return match raft.admit_snapshot(from, *term, *at, membership) {
             Err(Refusal::SnapshotBehind) if cx.skips_to(at.index) => Ok(()),
@@ -491,7 +509,7 @@ pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, s
     cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
 }
 
-fn acknowledge(cx: &mut Context, to: NodeId, parcel: &SnapshotMeta, until: u64, is_done: bool) {
-    let SnapshotMeta { term, at, .. } = *parcel;
+fn acknowledge(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64, is_done: bool) {
+    let SnapshotMeta { term, at, .. } = *meta;
     cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done }));
 }

@@ -329,7 +329,9 @@ impl Controller {
     /// Records that the log contains all commands of the last review up to this index.
     pub(crate) fn note_appended(&mut self, last: LogIndex) {
         let new = self.in_progress.values_mut().filter(|(_, at)| *at == LogIndex::default());
-        new.for_each(|(_, at)| *at = last);
+        for (_, at) in new {
+            *at = last;
+        }
     }
 
     /// Postpones the repetition of commands that are still in the log, before a review.
@@ -338,7 +340,9 @@ impl Controller {
     pub(crate) fn keep_waiting(&mut self, now: Instant, applied: LogIndex) {
         let next_review = now + self.interval();
         let waiting = self.in_progress.values_mut().filter(|(_, at)| *at > applied);
-        waiting.for_each(|(again, _)| *again = next_review.max(*again));
+        for (again, _) in waiting {
+            *again = next_review.max(*again);
+        }
     }
 
     /// Runs one reconciliation pass over all nodes and the current plan, and returns the commands to propose.

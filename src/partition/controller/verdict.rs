@@ -112,7 +112,7 @@ impl Controller {
             observation.hint.filter(|hint| u64::from(hint.boot) == low_half(record)).map(|hint| hint.life);
         match record.state {
             NodeState::Fenced => {
-                self.verdict_on_fenced(now, node, (record, watch), (metadata, observation), life)
+                self.verdict_on_fenced(now, node, record, watch, (metadata, observation), life)
             }
             NodeState::Active | NodeState::ShuttingDown => self.verdict_on_present(now, record, watch, life),
         }
@@ -122,7 +122,8 @@ impl Controller {
         &self,
         now: Instant,
         node: NodeId,
-        (record, watch): (&NodeRecord, &Watch),
+        record: &NodeRecord,
+        watch: &Watch,
         (metadata, observation): (&Metadata, NodeObservation),
         life: Option<Life>,
     ) -> Verdict {

@@ -86,7 +86,10 @@ impl Watch {
                 self.active_since.get_or_insert(now);
                 self.fenced_since = None;
             }
-            NodeState::ShuttingDown => (self.active_since, self.fenced_since) = (None, None),
+            NodeState::ShuttingDown => {
+                self.active_since = None;
+                self.fenced_since = None;
+            }
         }
     }
 

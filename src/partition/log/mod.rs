@@ -360,7 +360,11 @@ impl<T> Logs<T> {
             let mut stored = Stored::new(*partition, log.start, log.high_watermark);
             match &self.summaries {
                 Some(summaries) => summaries.fill(&mut stored),
-                None => log.batches.iter().for_each(|batch| stored.push(batch)),
+                None => {
+                    for batch in &log.batches {
+                        stored.push(batch);
+                    }
+                }
             }
             stored
         };
@@ -470,7 +474,9 @@ impl<T> Logs<T> {
         high_watermark: Offset,
     ) {
         let log = self.all.entry(partition).or_insert_with(|| Log::new(offsets.start));
-        (log.start, log.end, log.high_watermark) = (offsets.start, offsets.end, high_watermark);
+        log.start = offsets.start;
+        log.end = offsets.end;
+        log.high_watermark = high_watermark;
         log.drop_trimmed(drop);
     }
 }

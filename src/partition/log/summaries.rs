@@ -45,11 +45,16 @@ impl Summaries {
         match *what {
             What::Append(_) => {}
             What::Restart(_) | What::Remove => drop(self.0.remove(&partition)),
-            What::Committed(end) => runs.iter_mut().for_each(|run| run.high_watermark = end),
+            What::Committed(end) => {
+                for run in runs.iter_mut() {
+                    run.high_watermark = end;
+                }
+            }
             What::Truncate(end) => {
                 runs.retain(|run| run.start < end);
                 if let Some(last) = runs.last_mut().filter(|last| end < last.end) {
-                    (last.end, last.high_watermark) = (end, last.high_watermark.min(end));
+                    last.end = end;
+                    last.high_watermark = last.high_watermark.min(end);
                     last.epochs.truncate(end);
                     last.producers.truncate(end);
                     last.chunks.truncate(end);
@@ -71,7 +76,9 @@ impl Summaries {
     pub(crate) fn fill(&self, log: &mut Stored) {
         for run in self.0.get(&log.partition).into_iter().flatten() {
             log.end = run.end;
-            run.epochs.iter().for_each(|(epoch, first)| log.epochs.begin(epoch, first.max(log.start)));
+            for (epoch, first) in run.epochs.iter() {
+                log.epochs.begin(epoch, first.max(log.start));
+            }
             log.producers.extend(&run.producers, log.high_watermark);
             log.chunks.extend(&run.chunks);
         }

@@ -222,19 +222,17 @@ impl Metadata {
         match command {
             Command::RegisterNode(registration) => self.register(index, registration),
             Command::FenceNode { node, epoch, seen, reason } => {
-                self.fence(index, *node, (*epoch, *seen), *reason)
+                self.fence(index, *node, *epoch, *seen, *reason)
             }
             Command::UnfenceNode { node, epoch, seen, applied } => {
-                self.unfence(index, *node, (*epoch, *seen), *applied)
+                self.unfence(index, *node, *epoch, *seen, *applied)
             }
-            Command::BeginShutdown { node, epoch, seen } => {
-                self.begin_shutdown(index, *node, (*epoch, *seen))
-            }
+            Command::BeginShutdown { node, epoch, seen } => self.begin_shutdown(index, *node, *epoch, *seen),
             Command::SetDraining { node, seen, is_draining } => {
                 self.set_draining(index, *node, *seen, *is_draining)
             }
             Command::SetShare { node, seen, weight, rack } => {
-                self.set_share(index, *node, *seen, (*weight, rack.as_deref()))
+                self.set_share(index, *node, *seen, *weight, rack.as_deref())
             }
             Command::DeregisterNode { node, epoch } => self.deregister(*node, *epoch),
             Command::CreateTopic { spec, assignments } => self.create_topic(index, spec, assignments),

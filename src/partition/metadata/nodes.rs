@@ -129,7 +129,8 @@ impl Metadata {
         &mut self,
         index: LogIndex,
         node: NodeId,
-        (epoch, seen): (NodeEpoch, LogIndex),
+        epoch: NodeEpoch,
+        seen: LogIndex,
         reason: FenceReason,
     ) -> Result<Outcome, Refusal> {
         let record = self.session(node, epoch)?;
@@ -151,7 +152,8 @@ impl Metadata {
         &mut self,
         index: LogIndex,
         node: NodeId,
-        (epoch, seen): (NodeEpoch, LogIndex),
+        epoch: NodeEpoch,
+        seen: LogIndex,
         applied: LogIndex,
     ) -> Result<Outcome, Refusal> {
         let record = self.session(node, epoch)?;
@@ -179,7 +181,8 @@ impl Metadata {
         &mut self,
         index: LogIndex,
         node: NodeId,
-        (epoch, seen): (NodeEpoch, LogIndex),
+        epoch: NodeEpoch,
+        seen: LogIndex,
     ) -> Result<Outcome, Refusal> {
         let record = self.session(node, epoch)?;
         match record.state {
@@ -218,7 +221,8 @@ impl Metadata {
         index: LogIndex,
         node: NodeId,
         seen: LogIndex,
-        (weight, rack): (u32, Option<&str>),
+        weight: u32,
+        rack: Option<&str>,
     ) -> Result<Outcome, Refusal> {
         let record = self.state.nodes.get_mut(&node).ok_or(Refusal::NodeUnknown(node))?;
         if weight == 0 {

@@ -128,7 +128,9 @@ impl Partition {
 
     /// Adds this partition to the number of partitions for which each node lags.
     pub(super) fn count_lagging(&self, counts: &mut BTreeMap<NodeId, usize>) {
-        self.lagging().for_each(|node| *counts.entry(node).or_default() += 1);
+        for node in self.lagging() {
+            *counts.entry(node).or_default() += 1;
+        }
     }
 
     /// Undoes [`count_lagging`](Partition::count_lagging).
@@ -208,7 +210,9 @@ impl Partition {
         if self.forget_eligible_if_enough(rules) {
             return;
         }
-        before.in_sync.iter().for_each(|node| insert(&mut self.eligible, *node));
+        for node in &before.in_sync {
+            insert(&mut self.eligible, *node);
+        }
         let replicas = &self.replicas;
         let (in_sync, doubted) = (&self.in_sync, &self.doubted);
         self.eligible

@@ -187,7 +187,9 @@ impl Metadata {
         self.change(id, Why::Unclean, |partition| {
             partition.lead_alone(node);
             // Eligible replicas have records that the new leader lacks, so they are no longer eligible.
-            partition.eligible.clone().into_iter().for_each(|node| partition.doubt(node));
+            for node in partition.eligible.clone() {
+                partition.doubt(node);
+            }
             partition.is_recovering = true;
         });
         self.deltas.push(Delta::MayHaveLost(id));

@@ -138,10 +138,9 @@ impl Metadata {
         state.nodes =
             known.map(|known| (survivor, begins_anew(known))).into_iter().collect::<BTreeMap<_, _>>();
         for topic in state.topics.values_mut() {
-            Arc::make_mut(topic)
-                .partitions
-                .iter_mut()
-                .for_each(|partition| partition.keep_only(at, survivor));
+            for partition in &mut Arc::make_mut(topic).partitions {
+                partition.keep_only(at, survivor);
+            }
         }
         state.plan = None;
         *self = Metadata::index(state);

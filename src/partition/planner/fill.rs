@@ -90,7 +90,9 @@ type Movable = (u64, Reverse<u64>, Reverse<usize>, usize);
 /// needed, so a heap is cheaper than sorting.
 fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
     let mut place = vec![usize::MAX; board.node_entries.len()];
-    nodes.iter().enumerate().for_each(|(number, node)| place[to_usize(*node)] = number);
+    for (number, node) in nodes.iter().enumerate() {
+        place[to_usize(*node)] = number;
+    }
     let mut found: Vec<Vec<Movable>> = vec![Vec::new(); nodes.len()];
     // The last topic seen on each node, and how often it was seen.
     let mut seen = vec![(u32::MAX, 0_u64); nodes.len()];
@@ -263,7 +265,9 @@ impl Spread {
         let mut spread = Spread { counts: BTreeMap::new(), totals: Vec::new(), weights: weights(board) };
         let mut misses = vec![false; board.node_entries.len()];
         let waiting = takers.queues.iter().flat_map(BinaryHeap::iter);
-        waiting.for_each(|(_, _, node)| misses[to_usize(*node)] = true);
+        for (_, _, node) in waiting {
+            misses[to_usize(*node)] = true;
+        }
         for row in &board.rows {
             spread.totals.resize(to_usize(row.topic) + 1, 0);
             spread.totals[to_usize(row.topic)] += u64::from(row.end - row.first);

@@ -27,12 +27,16 @@ pub(super) fn balance(board: &mut Board<'_>) {
             led[to_usize(first)].push(number);
         }
     }
-    over.iter().for_each(|node| hand_over(board, &mut levels, &mut led, *node));
+    for node in over.iter() {
+        hand_over(board, &mut levels, &mut led, *node);
+    }
     for node in over {
         while levels.is_over(node) {
             let expand = |from: u32, reached: &mut Reached<'_>| {
                 for row in &led[to_usize(from)] {
-                    successors(board, *row).for_each(|other| reached.by_move(other, *row, from));
+                    for other in successors(board, *row) {
+                        reached.by_move(other, *row, from);
+                    }
                     if reached.is_done() {
                         return;
                     }

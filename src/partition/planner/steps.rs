@@ -142,7 +142,9 @@ pub fn next<'a>(
             ChangeProgress::UnderWay => {
                 schedule.under_way += 1;
                 is_at_risk |= current_state.leader.is_some() && current_state.is_at_risk();
-                current_state.adding.iter().for_each(|node| loads.add(*node, current_state.leader));
+                for node in current_state.adding {
+                    loads.add(*node, current_state.leader);
+                }
             }
             // Otherwise it would use up the limits and wait forever.
             ChangeProgress::Next(target) if !can_end(&current_state, &target) => {
@@ -164,7 +166,9 @@ pub fn next<'a>(
             schedule.waiting += 1;
             continue;
         }
-        copied.iter().for_each(|node| loads.add(*node, current_state.leader));
+        for node in copied.iter() {
+            loads.add(*node, current_state.leader);
+        }
         schedule.start.push(Start { partition, target });
     }
     schedule

@@ -75,7 +75,9 @@ mod tests {
 
     fn epochs(of: &[(u64, u64)]) -> Epochs {
         let mut epochs = Epochs::default();
-        of.iter().for_each(|(epoch, start)| epochs.begin(LeaderEpoch::new(*epoch), Offset::new(*start)));
+        for (epoch, start) in of.iter() {
+            epochs.begin(LeaderEpoch::new(*epoch), Offset::new(*start));
+        }
         epochs
     }
 

@@ -158,7 +158,9 @@ impl Replica {
         }
         self.stats.restarted += 1;
         self.epochs.clear();
-        (self.log.start, self.log.end, self.log.durable) = (start, start, start);
+        self.log.start = start;
+        self.log.end = start;
+        self.log.durable = start;
         self.log.truncations += 1;
         self.log.is_restarted = true;
         self.high_watermark = start;

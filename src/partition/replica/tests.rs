@@ -39,7 +39,9 @@ impl World {
             index: LogIndex::new(1),
             partition: PartitionId { topic, number: 0 },
         };
-        (1..=5).for_each(|node| world.register(node, 1, 1));
+        for node in 1..=5 {
+            world.register(node, 1, 1);
+        }
         let spec = TopicSpec::for_test("t", 3, 2);
         let assignments = vec![vec![id(1), id(2), id(3)]];
         let Outcome::Created(topic) = world.run(Command::CreateTopic { spec, assignments }) else { panic!() };
@@ -222,7 +224,9 @@ fn produce_fails_without_leader_or_below_min_isr() {
     let not_leader = ProduceError::NotLeader { leader: Some(id(1)), epoch: LeaderEpoch::new(1) };
     assert_eq!(replies(&mut follower), [(1, Err(not_leader))]);
     produce(&mut leader, 2, Acks::All);
-    [2, 3].into_iter().for_each(|node| world.fence(node));
+    for node in [2, 3] {
+        world.fence(node);
+    }
     leader.observe(at(1), world.view());
     assert_eq!(replies(&mut leader), [(2, Err(ProduceError::NotEnoughReplicasAfterAppend))]);
     produce(&mut leader, 3, Acks::All);
@@ -358,7 +362,9 @@ fn fetch_with_wrong_epoch_session_or_node_is_not_counted() {
 #[test]
 fn logs_are_compared_by_epochs() {
     let mut world = World::new();
-    [2, 1].into_iter().for_each(|node| world.elect(node));
+    for node in [2, 1] {
+        world.elect(node);
+    }
     let mut leader = world.replica(1, &[1, 1, 3]);
     let mut ask = |place, last| leader.serve(at(1), id(2), world.fetch(2, 3, place, last)).answer;
     let diverges = |epoch, end| Answer::Diverges { epoch: LeaderEpoch::new(epoch), end: offset(end) };
@@ -407,7 +413,9 @@ fn follower_appends_only_contiguous_batches() {
 #[test]
 fn follower_truncates_divergent_records() {
     let mut world = World::new();
-    [2, 3, 2].into_iter().for_each(|node| world.elect(node));
+    for node in [2, 3, 2] {
+        world.elect(node);
+    }
     let told = |records: &[u64], epoch, end| {
         let mut follower = world.replica(1, records);
         let fetch = follower.fetch().unwrap().1;
@@ -506,7 +514,9 @@ fn replica_is_idle_when_another_process_holds_the_session() {
     let mut leader = world.replica(1, &[]);
     world.fence(1);
     world.register(1, 1, 2);
-    (2..=3).for_each(|node| world.fence(node));
+    for node in 2..=3 {
+        world.fence(node);
+    }
     assert_eq!(world.view().partition.leader, None, "none is in sync, and nodes 2 and 3 are eligible");
     leader.observe(at(1), world.view());
     assert_eq!((leader.leads(), leader.fetch()), (None, None));
@@ -528,7 +538,9 @@ fn slow_follower_with_all_committed_records_does_not_join_isr() {
     world.fence(3);
     world.register(3, 1, 2);
     let mut leader = world.replica(1, &[]);
-    (1..=20).for_each(|request| produce(&mut leader, request, Acks::None));
+    for request in 1..=20 {
+        produce(&mut leader, request, Acks::None);
+    }
     sync(&mut leader);
     leader.serve(at(11_000), id(3), world.fetch(3, 1, 0, None));
     assert_eq!((leader.high_watermark(), proposals(&mut leader)), (offset(0), vec![]));
@@ -569,7 +581,9 @@ fn stale_view_is_ignored_and_removal_is_reported() {
 #[test]
 fn uncleanly_elected_leader_recovers_alone() {
     let mut world = World::new();
-    (1..=3).for_each(|node| world.fence(node));
+    for node in 1..=3 {
+        world.fence(node);
+    }
     let topic = world.partition.topic;
     let recovery = Some(Recovery::Unclean);
     world.run(Command::ConfigureTopic { topic, version: 1, min_in_sync: None, recovery, retention: None });
@@ -594,7 +608,9 @@ fn before_unclean_election() -> (World, Replica) {
         replica.serve(at(1), id(node), world.fetch(node, 1, 10, Some(1)));
     }
     effects(&mut replica);
-    [2, 3, 1].into_iter().for_each(|node| world.fence(node));
+    for node in [2, 3, 1] {
+        world.fence(node);
+    }
     world.register(2, 2, 1);
     let (partition, epoch) = (world.partition, world.view().partition.epoch);
     world.run(Command::ElectLeader { partition, epoch, election: Election::Unclean(id(2)) });
@@ -608,7 +624,9 @@ fn answer_of_unclean_leader(world: &World, follower: &Replica, records: u64) -> 
     let mut metadata = world.metadata.clone();
     metadata.apply(world.index.next(), &Command::AlterPartition(recovered.clone())).0.unwrap();
     leader.observe(at(2), View::of(&metadata, world.partition, &[1, 2, 3].map(id)).unwrap());
-    (0..records).for_each(|request| produce(&mut leader, request, Acks::Leader));
+    for request in 0..records {
+        produce(&mut leader, request, Acks::Leader);
+    }
     sync(&mut leader);
     assert_eq!(leader.log().end, offset(records));
     leader.serve(at(3), id(1), follower.fetch().unwrap().1)

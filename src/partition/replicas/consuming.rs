@@ -25,7 +25,8 @@ impl Replicas {
     pub(super) fn consume(
         &mut self,
         now: Instant,
-        (id, request): (PartitionId, RequestId),
+        id: PartitionId,
+        request: RequestId,
         consume: Consume,
         wants: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
@@ -52,13 +53,14 @@ impl Replicas {
     pub(super) fn answer_consumers(&mut self, id: PartitionId) -> usize {
         let Some(hosted) = self.hosted.get(&id) else { return 0 };
         let all: Vec<RequestId> = hosted.consumers.keys().copied().collect();
-        all.into_iter().map(|request| self.answer_consumer((id, request), false)).sum()
+        all.into_iter().map(|request| self.answer_consumer(id, request, false)).sum()
     }
 
     /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
     pub(super) fn answer_consumer(
         &mut self,
-        (id, request): (PartitionId, RequestId),
+        id: PartitionId,
+        request: RequestId,
         is_its_turn: bool,
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };

@@ -19,7 +19,8 @@ impl Replicas {
     pub(super) fn delete(
         &mut self,
         now: Instant,
-        (id, request): (PartitionId, RequestId),
+        id: PartitionId,
+        request: RequestId,
         offset: Offset,
     ) -> Result<(), PartitionRequestError> {
         let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
@@ -34,7 +35,8 @@ impl Replicas {
         };
         self.consume(
             now,
-            (id, request),
+            id,
+            request,
             Consume { from: offset, bytes: 1, wait: TIMEOUT, from_anybody: false },
             wants,
         )
@@ -45,7 +47,9 @@ impl Replicas {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         let before = hosted.replica.log().start;
         if hosted.replica.trim(start) > before {
-            hosted.parked.values_mut().for_each(|parked| parked.is_fresh = true);
+            for parked in hosted.parked.values_mut() {
+                parked.is_fresh = true;
+            }
             return self.carry_out(id);
         }
         let mut others = hosted.replica.view().partition.in_sync.iter().filter(|node| **node != self.own);

@@ -48,7 +48,7 @@ pub(super) struct SentFetch {
 }
 
 impl Hosted {
-    pub(super) fn new(replica: Replica, life: u64, (producers, chunks): (Producers, Chunks)) -> Hosted {
+    pub(super) fn new(replica: Replica, life: u64, producers: Producers, chunks: Chunks) -> Hosted {
         Hosted {
             checkpoint: replica.high_watermark(),
             marked: replica.mark(),

@@ -110,7 +110,8 @@ impl Mailboxes {
     pub(super) fn admit(
         &mut self,
         now: Instant,
-        (own, most): (Option<NodeEpoch>, usize),
+        own: Option<NodeEpoch>,
+        most: usize,
         request: RequestId,
         exchange: &Exchange,
     ) -> bool {
@@ -183,11 +184,9 @@ impl Mailboxes {
         let mailbox = self.change(asked)?;
         mailbox.open -= 1;
         mailbox.urgent -= usize::from(asked.is_urgent);
-        mailbox
-            .polls
-            .iter_mut()
-            .filter(|poll| Some(poll.request) == asked.carrier)
-            .for_each(|poll| poll.batches -= 1);
+        for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == asked.carrier) {
+            poll.batches -= 1;
+        }
         mailbox.ready_bytes += bytes_of(&answer);
         mailbox.ready.push_back((asked.tag, answer));
         None
@@ -211,12 +210,16 @@ impl Mailboxes {
 
     /// Counts the bytes of a disk read against the grant of its session.
     pub(super) fn reserve(&mut self, asked: RequestOrigin, bytes: usize) {
-        self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved += bytes);
+        if let Some(mailbox) = self.change(asked) {
+            mailbox.reserved += bytes;
+        }
     }
 
     /// Undoes [`reserve`](Self::reserve).
     pub(super) fn release(&mut self, asked: RequestOrigin, bytes: usize) {
-        self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved -= bytes);
+        if let Some(mailbox) = self.change(asked) {
+            mailbox.reserved -= bytes;
+        }
     }
 
     /// Sends the replies that are due, and returns the next queued read that has a grant.
@@ -297,7 +300,7 @@ mod tests {
     fn surplus_exchanges_wait_only_while_the_disk_reads_for_their_session() {
         let (mut mailboxes, now) = (Mailboxes::default(), Instant::ORIGIN);
         let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
-        assert!((1..=3).all(|request| mailboxes.admit(now, (None, 1), RequestId::new(request), &exchange)));
+        assert!((1..=3).all(|request| mailboxes.admit(now, None, 1, RequestId::new(request), &exchange)));
         let consume = Consume { from: Offset::default(), bytes: 1000, wait: WAIT_MAX, from_anybody: false };
         let question = Question::Plain(PartitionRequest::Consume(consume));
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));

@@ -225,7 +225,9 @@ impl Replicas {
     pub fn begin(&mut self, session: NodeEpoch, metadata: &Metadata) -> BTreeSet<PartitionId> {
         if self.session.replace(session).is_some() {
             let all: Vec<PartitionId> = self.stored.keys().chain(self.hosted.keys()).copied().collect();
-            all.into_iter().for_each(|id| self.remove(id));
+            for id in all {
+                self.remove(id);
+            }
         }
         self.all(metadata)
     }
@@ -266,7 +268,7 @@ impl Replicas {
         self.lives += 1;
         let own = (self.own, session);
         let replica = Replica::start(own, id, self.settings.replica, stored.replica(), view, now);
-        self.hosted.insert(id, Hosted::new(replica, self.lives, (stored.producers, stored.chunks)));
+        self.hosted.insert(id, Hosted::new(replica, self.lives, stored.producers, stored.chunks));
         self.carry_out(id);
     }
 
@@ -432,10 +434,10 @@ impl Replicas {
             while count < until {
                 let bytes = if let Some(id) = takes_touched.then(|| self.next_touched()).flatten() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
-                } else if let Some(to) = self.windows.next_admitted() {
-                    self.answer_follower(to, true, &mut deliveries)
-                } else if let Some(to) = self.mailboxes.next_admitted(now) {
-                    self.answer_consumer(to, true)
+                } else if let Some((node, id)) = self.windows.next_admitted() {
+                    self.answer_follower(node, id, true, &mut deliveries)
+                } else if let Some((id, request)) = self.mailboxes.next_admitted(now) {
+                    self.answer_consumer(id, request, true)
                 } else {
                     break;
                 };
@@ -608,7 +610,9 @@ impl Replicas {
     ///
     /// Panics if an invariant is violated.
     pub fn assert_invariants(&self) {
-        self.hosted.values().for_each(Hosted::assert_invariants);
+        for hosted in self.hosted.values() {
+            hosted.assert_invariants();
+        }
         let sizes = self.hosted.values().map(|hosted| hosted.tail.size());
         let size = sizes.fold((0, 0), |all, tail| (all.0 + tail.0, all.1 + tail.1));
         assert_eq!(size, (self.tails.batches(), self.tails.bytes()), "the tails are counted");

@@ -32,7 +32,7 @@ impl Replicas {
         (id, epoch): (PartitionId, Option<LeaderEpoch>),
         ask: PartitionRequest,
     ) {
-        self.handle_question(now, request, (id, epoch), Question::Plain(ask));
+        self.handle_question(now, request, id, epoch, Question::Plain(ask));
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
@@ -44,8 +44,9 @@ impl Replicas {
         exchange: Exchange,
         check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
     ) -> bool {
-        let limit = (self.session, self.settings.waiting_max);
-        if self.cluster.is_none() || !self.mailboxes.admit(now, limit, request, &exchange) {
+        if self.cluster.is_none()
+            || !self.mailboxes.admit(now, self.session, self.settings.waiting_max, request, &exchange)
+        {
             return false;
         }
         for (tag, addressed) in exchange.questions {
@@ -54,7 +55,8 @@ impl Replicas {
                 Ok(()) => self.handle_question(
                     now,
                     request,
-                    (addressed.partition, Some(addressed.epoch)),
+                    addressed.partition,
+                    Some(addressed.epoch),
                     addressed.question,
                 ),
                 Err(error) => self.reply(request, Err(error)),
@@ -67,24 +69,26 @@ impl Replicas {
         &mut self,
         now: Instant,
         request: RequestId,
-        (id, epoch): (PartitionId, Option<LeaderEpoch>),
+        id: PartitionId,
+        epoch: Option<LeaderEpoch>,
         question: Question,
     ) {
-        let to = (id, request);
         let accepted = self.check_leader_epoch(id, epoch).and_then(|()| match question {
-            Question::Plain(PartitionRequest::Produce(produce)) => self.produce(now, to, None, produce),
-            Question::After(after, produce) => self.produce(now, to, Some(after), produce),
+            Question::Plain(PartitionRequest::Produce(produce)) => {
+                self.produce(now, id, request, None, produce)
+            }
+            Question::After(after, produce) => self.produce(now, id, request, Some(after), produce),
             Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(now, to, consume, WaitCondition::Records(None))
+                self.consume(now, id, request, consume, WaitCondition::Records(None))
             }
             Question::Range(consume, until) => {
-                self.consume(now, to, consume, WaitCondition::Records(Some(until)))
+                self.consume(now, id, request, consume, WaitCondition::Records(Some(until)))
             }
-            Question::Epoch(consume) => self.consume(now, to, consume, WaitCondition::Epoch),
+            Question::Epoch(consume) => self.consume(now, id, request, consume, WaitCondition::Epoch),
             Question::Plain(PartitionRequest::Offsets) => {
                 self.offsets(id).map(|offsets| self.reply(request, Ok(offsets)))
             }
-            Question::Delete(offset) => self.delete(now, to, offset),
+            Question::Delete(offset) => self.delete(now, id, request, offset),
         });
         if let Err(error) = accepted {
             self.reply(request, Err(error));
@@ -109,7 +113,8 @@ impl Replicas {
     fn produce(
         &mut self,
         now: Instant,
-        (id, request): (PartitionId, RequestId),
+        id: PartitionId,
+        request: RequestId,
         after: Option<Stamp>,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {

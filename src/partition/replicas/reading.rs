@@ -61,7 +61,9 @@ impl Replicas {
             }
             Reader::Consumer(request) => self.mailboxes.asked(request),
         };
-        asked.into_iter().for_each(|asked| self.mailboxes.reserve(asked, reserved));
+        if let Some(asked) = asked {
+            self.mailboxes.reserve(asked, reserved);
+        }
         let (life, truncations) = (hosted.life, hosted.replica.truncations());
         let Read { partition, from, .. } = read;
         self.reads.insert(id, PendingRead { partition, from, life, truncations, reader, reserved, asked });
@@ -85,7 +87,9 @@ impl Replicas {
         if let Reader::Follower(node) = reading.reader {
             self.windows.release(node, reading.reserved);
         }
-        reading.asked.into_iter().for_each(|asked| self.mailboxes.release(asked, reading.reserved));
+        if let Some(asked) = reading.asked {
+            self.mailboxes.release(asked, reading.reserved);
+        }
         let hosted = self.hosted.get_mut(&reading.partition).filter(|hosted| hosted.life == reading.life)?;
         // The reader may have sent another request since, for which another read has begun.
         hosted.reading(reading.reader)?.take_if(|read| *read == id).map(|_| reading)

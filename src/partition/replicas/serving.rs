@@ -67,7 +67,7 @@ impl Replicas {
         match fetched.answer {
             Answer::Matches { .. } => {
                 hosted.note_start(from, fetch.knows.1);
-                flight = self.windows.note_fetch(now, (from, id), fetch, self.cluster.is_none());
+                flight = self.windows.note_fetch(now, from, id, fetch, self.cluster.is_none());
                 if flight == WindowProgress::Ended {
                     hosted.park(from, fetch);
                 }
@@ -88,7 +88,7 @@ impl Replicas {
     pub(super) fn answer_followers(&mut self, id: PartitionId, deliveries: &mut Deliveries) -> usize {
         let (mut sent, mut after) = (0, None);
         while let Some(node) = self.hosted.get(&id).and_then(|hosted| hosted.next_parked(after)) {
-            sent += self.answer_follower((node, id), false, deliveries);
+            sent += self.answer_follower(node, id, false, deliveries);
             after = Some(node);
         }
         sent
@@ -97,7 +97,8 @@ impl Replicas {
     /// Sends a follower the next piece, if there is one and the follower's window has room. Returns its bytes.
     pub(super) fn answer_follower(
         &mut self,
-        (node, id): (NodeId, PartitionId),
+        node: NodeId,
+        id: PartitionId,
         is_its_turn: bool,
         deliveries: &mut Deliveries,
     ) -> usize {
@@ -130,7 +131,7 @@ impl Replicas {
         match hosted.find(id, fetch.at..end, self.settings.answer_bytes.min(self.windows.piece(node))) {
             RecordSource::InMemory(records) => {
                 let bytes = length(&records);
-                deliveries.entry(node).or_default().extend(self.respond((node, id), fetched, records));
+                deliveries.entry(node).or_default().extend(self.respond(node, id, fetched, records));
                 bytes
             }
             RecordSource::OnDisk(read) => {
@@ -146,7 +147,7 @@ impl Replicas {
         let Some(parked) = hosted.parked.get(&node) else { return };
         let fetched = hosted.replica.serve_again(node, parked.fetch);
         if matches!(fetched.answer, Answer::Matches { .. }) {
-            let delivery = self.respond((node, id), fetched, records);
+            let delivery = self.respond(node, id, fetched, records);
             self.send_deliveries(node, Vec::from_iter(delivery));
         }
     }
@@ -156,14 +157,15 @@ impl Replicas {
     /// A follower that asks for an offset inside a batch gets no records, and no further read until it repeats its fetch.
     fn respond(
         &mut self,
-        (node, id): (NodeId, PartitionId),
+        node: NodeId,
+        id: PartitionId,
         fetched: Fetched,
         records: Vec<Batch>,
     ) -> Option<Delivery> {
         let (hosted, fetch) = (self.hosted.get_mut(&id)?, fetched.fetch);
         hosted.parked.remove(&node);
         let last = records.last().filter(|_| records[0].first == fetch.at)?;
-        self.windows.note_sent((node, id), fetch, last.end(), length(&records));
+        self.windows.note_sent(node, id, fetch, last.end(), length(&records));
         if self.cluster.is_some() && last.end() < hosted.replica.log().end {
             hosted
                 .parked

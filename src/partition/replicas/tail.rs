@@ -104,7 +104,9 @@ impl Tail {
     }
 
     pub(super) fn clear(&mut self, tails: &mut Tails) {
-        self.batches.drain(..).for_each(|(place, batch)| tails.remove(place, batch.records.len()));
+        for (place, batch) in self.batches.drain(..) {
+            tails.remove(place, batch.records.len());
+        }
     }
 
     /// Removes the first batch if it ends at or before `durable`, so that the disk has it. Returns whether it did.

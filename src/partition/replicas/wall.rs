@@ -37,7 +37,8 @@ impl WallClock {
     pub(super) fn note(&mut self, now: Instant, said: WallSeconds, proves_after: Duration) {
         let agrees = |with| now_by(with, now).0.abs_diff(said.0) <= STEP;
         if agrees(self.last) {
-            (self.last, self.stepped) = ((said, now), None);
+            self.last = (said, now);
+            self.stepped = None;
             self.is_trusted |= self.since + proves_after <= now;
         } else if !self.is_trusted {
             *self = WallClock::start(now, said);

@@ -140,7 +140,8 @@ impl Windows {
     /// Counts a response to `fetch` with the records up to `end`.
     pub(super) fn note_sent(
         &mut self,
-        (node, partition): (NodeId, PartitionId),
+        node: NodeId,
+        partition: PartitionId,
         fetch: Fetch,
         end: Offset,
         bytes: usize,
@@ -155,7 +156,8 @@ impl Windows {
     pub(super) fn note_fetch(
         &mut self,
         now: Instant,
-        (node, partition): (NodeId, PartitionId),
+        node: NodeId,
+        partition: PartitionId,
         fetch: Fetch,
         is_strict: bool,
     ) -> WindowProgress {
@@ -208,6 +210,8 @@ impl Windows {
             (!followers.contains(node) && follower.in_flight.contains_key(&partition)).then_some(*node)
         };
         let gone: Vec<NodeId> = self.followers.iter().filter_map(is_gone).collect();
-        gone.into_iter().for_each(|node| self.forget(node, partition));
+        for node in gone {
+            self.forget(node, partition);
+        }
     }
 }

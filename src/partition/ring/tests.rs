@@ -190,7 +190,9 @@ fn bounded_assignment_respects_bound_and_ignores_key_order() {
     let keys = keys(1001);
     let owners = ring.assign_bounded(&keys, 50).unwrap();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    owners.iter().for_each(|owner| *counts.entry(owner).or_default() += 1);
+    for owner in owners.iter() {
+        *counts.entry(owner).or_default() += 1;
+    }
     // 1001 / 7 = 143, and a twentieth.
     assert!(counts.values().all(|count| *count <= 151), "{counts:?}");
     let stay = keys.iter().zip(&owners).filter(|(key, owner)| ring.owner(**key) == Some(**owner)).count();

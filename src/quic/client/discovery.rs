@@ -32,7 +32,7 @@ impl Client {
         let (shared, address) = (Arc::clone(&self.shared), address.clone());
         tokio::spawn(async move {
             let deadline = Instant::now() + INTERVAL;
-            let reply = shared.ask(&address, Request::Members, (deadline, deadline), Traffic::Requests).await;
+            let reply = shared.ask(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
             let Ok(Reply::Members(members)) = reply else { return };
             shared.nodes().set_members(&members);
             if let Wire::Quic(connections) = &shared.wire {

@@ -105,7 +105,9 @@ impl Exchanges {
 
 impl Drop for Exchanges {
     fn drop(&mut self) {
-        unpoisoned(self.links.get_mut()).values().for_each(|(_, task)| task.abort());
+        for (_, task) in unpoisoned(self.links.get_mut()).values() {
+            task.abort();
+        }
     }
 }
 

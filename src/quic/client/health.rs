@@ -182,8 +182,8 @@ impl Client {
             return Ok(View { pending_joins: Vec::new(), reached });
         };
         found.alarms.extend(health.alarms());
-        (found.not_ready, found.problems) =
-            (health.ready.err().map(|reason| reason.to_string()), health.problems);
+        found.not_ready = health.ready.err().map(|reason| reason.to_string());
+        found.problems = health.problems;
         Ok(View { pending_joins: health.pending_joins, reached })
     }
 }

@@ -82,7 +82,8 @@ impl LeaderRequest {
         target: &Target,
         expected: Expected,
         question: Question,
-        (until, repeats_for): (time::Instant, Duration),
+        until: time::Instant,
+        repeats_for: Duration,
     ) -> LeaderRequest {
         let call = PartitionCall::new(&question.plain(), until, repeats_for);
         let (state, checks_at) = (State::Pausing(Instant::now()), Instant::now());
@@ -163,7 +164,9 @@ impl LeaderRequest {
         patience: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.partitions.client();
-        patience.into_iter().for_each(|patience| self.call.extend(client.now() + patience));
+        if let Some(patience) = patience {
+            self.call.extend(client.now() + patience);
+        }
         loop {
             let deadline = client.wake_at(self.call.deadline());
             let ticket = match &mut self.state {

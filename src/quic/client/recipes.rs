@@ -315,7 +315,7 @@ impl Lease {
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut taken = QueueKeyGuard { lease: self.clone(), place, is_released: false };
-        let goes_on = async {
+        let continues = async {
             let token = session.execute(&taken.place.entry(value)).await?.at;
             taken.place.entered(token);
             session.follow(&mut taken.place, self.patience()).await?;
@@ -323,7 +323,7 @@ impl Lease {
         };
         let token = tokio::select! {
             biased;
-            token = goes_on => token.map_err(of_lease)?,
+            token = continues => token.map_err(of_lease)?,
             () = self.lost() => return Err(ClientError::LeaseLost),
         };
         let gone = Signal::new(false);

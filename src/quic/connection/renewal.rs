@@ -153,7 +153,8 @@ impl CertificateReloader {
                 Ok(found) => {
                     tracing::info!("the certificates were renewed");
                     is_invalid.set(0.0);
-                    (current, last_error) = (found, None);
+                    current = found;
+                    last_error = None;
                 }
                 Err(error) => {
                     is_invalid.set(1.0);

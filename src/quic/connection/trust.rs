@@ -53,7 +53,8 @@ impl Trust {
     pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
         let mut current = lock(&self.current);
         if *current.authorities != *authorities {
-            (current.authorities, current.revision) = (authorities.into(), current.revision + 1);
+            current.authorities = authorities.into();
+            current.revision += 1;
             self.changed.notify_waiters();
         }
     }

@@ -116,7 +116,8 @@ impl UdpPoller for Poller {
         };
         let result = ready!(waiting.as_mut().poll(context));
         // Other connections that wait hold the duplicate themselves.
-        (*room, *lock(&udp.congested)) = (None, None);
+        *room = None;
+        *lock(&udp.congested) = None;
         Poll::Ready(result)
     }
 }

@@ -163,7 +163,9 @@ impl JoinConfig {
                 Err(_) => break Err(JoinError::TooLate(obstacle)),
             };
             if obstacle != error.to_string() {
-                (obstacle, since, is_reported) = (error.to_string(), Instant::now(), false);
+                obstacle = error.to_string();
+                since = Instant::now();
+                is_reported = false;
             }
             let may_pass = matches!(
                 error,

@@ -13,7 +13,7 @@ use super::inspection::{InspectionRequest, inspect};
 use super::{JoinRequest, Outcome, SharedSettings, Welcome, challenge};
 use crate::base::codec;
 use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoiningNode};
-use crate::driver::audit::Audit;
+use crate::driver::audit::AuditLog;
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
@@ -34,16 +34,16 @@ pub(in crate::quic) fn open(
     client: Client,
     settings: SharedSettings,
 ) -> (JoinQueue, impl Future<Output = ()>) {
-    RESULTS
-        .into_iter()
-        .for_each(|result| metrics::counter!("rivven_joins_total", "result" => result).increment(0));
+    for result in RESULTS {
+        metrics::counter!("rivven_joins_total", "result" => result).increment(0);
+    }
     let (newcomers, mut queue) = mpsc::channel(NEWCOMERS_MAX);
     (newcomers, async move {
         let (mut served, audit) = (JoinSet::new(), Arc::default());
         while let Some((connection, had_token)) = queue.recv().await {
             served.spawn(timeout(
                 TIMEOUT,
-                serve(connection, had_token, (client.clone(), Arc::clone(&audit)), settings.clone()),
+                serve(connection, had_token, client.clone(), Arc::clone(&audit), settings.clone()),
             ));
             if served.len() >= NEWCOMERS_MAX {
                 served.join_next().await;
@@ -55,7 +55,8 @@ pub(in crate::quic) fn open(
 async fn serve(
     connection: Connection,
     had_token: oneshot::Sender<()>,
-    (client, audit): (Client, Arc<Audit>),
+    client: Client,
+    audit: Arc<AuditLog>,
     settings: SharedSettings,
 ) -> Option<()> {
     let (mut answer, mut request) = connection.accept_bi().await.ok()?;
@@ -79,9 +80,9 @@ async fn serve(
         };
         (codec::encode(&outcome), Some(outcome))
     };
-    outcome
-        .iter()
-        .for_each(|it| metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1));
+    if let Some(it) = &outcome {
+        metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1);
+    }
     let from = canonical(connection.remote_address());
     match &outcome {
         Some(Outcome::Refused(refusal)) => audit.stranger(from, "join", Err(&refusal.to_string())),

@@ -169,13 +169,14 @@ impl NodeBuilder {
     /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
-        (self.config.limits, self.limits) =
-            (budget.limits(self.config.limits), budget.connections(self.limits));
-        self.config
-            .partitioning
-            .iter_mut()
-            .for_each(|given| given.replicas = budget.replicas(given.replicas));
-        self.recorder.iter_mut().for_each(|recorder| recorder.bytes = budget.recorder_bytes());
+        self.config.limits = budget.limits(self.config.limits);
+        self.limits = budget.connections(self.limits);
+        if let Some(given) = &mut self.config.partitioning {
+            given.replicas = budget.replicas(given.replicas);
+        }
+        if let Some(recorder) = &mut self.recorder {
+            recorder.bytes = budget.recorder_bytes();
+        }
         self
     }
 
@@ -233,7 +234,7 @@ impl NodeBuilder {
         drop(inside);
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };
-        self.launch(parts, (ThreadDisk::start, tokio::spawn), tether, state_machine, observer)
+        self.launch(parts, ThreadDisk::start, tokio::spawn, tether, state_machine, observer)
     }
 
     /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
@@ -255,14 +256,15 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        self.launch(parts, (ThreadDisk::start, tokio::spawn), OwnerLink::default(), state_machine, observer)
+        self.launch(parts, ThreadDisk::start, tokio::spawn, OwnerLink::default(), state_machine, observer)
     }
 
     /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
     pub(super) fn launch<S, O, St, C, D>(
         self,
         parts: Parts<St, C>,
-        (start_disk, spawn): (impl FnOnce(St) -> io::Result<D>, impl FnOnce(DriverTask) -> DriverHandle),
+        start_disk: impl FnOnce(St) -> io::Result<D>,
+        spawn: impl FnOnce(DriverTask) -> DriverHandle,
         mut tether: OwnerLink,
         state_machine: S,
         observer: O,

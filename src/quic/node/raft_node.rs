@@ -399,7 +399,7 @@ impl RaftNode {
         C: Clock + Send + 'static,
     {
         let start = |builder: NodeBuilder, tether| async move {
-            Ok(builder.launch(parts, (Ok, spawn), tether, state_machine, (observer, Meter::default()))?)
+            Ok(builder.launch(parts, Ok, spawn, tether, state_machine, (observer, Meter::default()))?)
         };
         RaftNode::assemble(builder, client, None, Some(SharedSettings::default()), start).await
     }

@@ -148,7 +148,9 @@ impl Admission {
     /// Records `count` failures for an address that the peer has proved to own.
     pub(in crate::quic) fn record_failures(&self, from: IpAddr, count: u32) {
         let now = Instant::now();
-        (0..count).for_each(|_| lock(&self.failures).add(from, now));
+        for _ in 0..count {
+            lock(&self.failures).add(from, now);
+        }
     }
 
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
@@ -159,7 +161,7 @@ impl Admission {
             let why = one_line(&why.to_string());
             tracing::warn!(%from, reason = reason.name(), since, "rejected a connection: {why}");
             if reason.is_of_certificates() {
-                audit::write((None, Some(from)), "connect", Err(&why), since);
+                audit::write(None, Some(from), "connect", Err(&why), since);
             }
         }
     }

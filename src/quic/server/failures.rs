@@ -76,7 +76,9 @@ mod tests {
     #[test]
     fn number_of_tracked_addresses_is_bounded() {
         let (mut failures, now) = (Failures::default(), Instant::now());
-        (0..FAILURES_MAX).for_each(|_| failures.add(address(0), now));
+        for _ in 0..FAILURES_MAX {
+            failures.add(address(0), now);
+        }
         for number in 1..10_000 {
             failures.add(address(number), now);
         }

@@ -138,7 +138,8 @@ impl<W: Write> Writer<W> {
             return Ok(());
         }
         let part = BackupFrame::Part(core::mem::take(&mut self.part));
-        (self.parts, self.part_bytes) = (self.parts + 1, 0);
+        self.parts += 1;
+        self.part_bytes = 0;
         self.put(&part)
     }
 }

@@ -6,7 +6,7 @@ use std::io::Read;
 use super::error::{BackupError, Gap};
 use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
-use crate::application::state_machine::stored::Replica;
+use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, Stored};
 use crate::base::id::{Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
@@ -25,7 +25,7 @@ pub struct Backup<R> {
     owner: Owner,
     is_of_cluster: bool,
     wall: WallSeconds,
-    replica: Option<Replica>,
+    database: Option<DatabaseHandle>,
 }
 
 impl<R: Read> Backup<R> {
@@ -71,7 +71,7 @@ impl<R: Read> Backup<R> {
             head,
             is_of_cluster,
             wall: system_time(),
-            replica: None,
+            database: None,
         })
     }
 
@@ -90,7 +90,7 @@ impl<R: Read> Backup<R> {
     /// Sets the database into which a state on disk is restored. The restore replaces everything in it.
     #[must_use]
     pub fn with_database(self, stored: &Stored) -> Backup<R> {
-        Backup { replica: Some(stored.replica().clone()), ..self }
+        Backup { database: Some(stored.handle().clone()), ..self }
     }
 
     /// Reads the whole backup, and checks its checksums.
@@ -109,7 +109,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError::NeedsDatabase`] if [`with_database`](Backup::with_database) is missing.
     pub fn check_database(&self) -> Result<(), BackupError> {
-        let lacks_database = self.reader.format.has_database && self.replica.is_none();
+        let lacks_database = self.reader.format.has_database && self.database.is_none();
         if lacks_database { Err(BackupError::NeedsDatabase) } else { Ok(()) }
     }
 
@@ -173,16 +173,18 @@ impl<R: Read> Backup<R> {
         self.survivor()?;
         self.check_database()?;
         storage.recover()?;
-        let replica = self.replica.clone();
-        if let Some(replica) = replica.as_ref().filter(|_| !self.reader.format.has_database) {
-            replica.reset().map_err(DatabaseError::Failed)?;
+        let database = self.database.clone();
+        if let Some(database) = database.as_ref().filter(|_| !self.reader.format.has_database) {
+            database.reset().map_err(DatabaseError::from)?;
         }
         let import = |part: &[u8]| {
-            let replica = replica.as_ref().ok_or(BackupError::NeedsDatabase)?;
-            Ok(replica.import(part).map_err(DatabaseError::Failed)?)
+            let database = database.as_ref().ok_or(BackupError::NeedsDatabase)?;
+            Ok(database.import(part).map_err(DatabaseError::from)?)
         };
         let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
-        logs.gaps.iter().for_each(|gap| tracing::warn!("the backup lacks {gap}"));
+        for gap in &logs.gaps {
+            tracing::warn!("the backup lacks {gap}");
+        }
         let ForcedRecovery { batch, last, .. } = self.survivor_with(copies)?;
         if let Some(snapshot) = &batch.snapshot {
             storage.save(snapshot)?;

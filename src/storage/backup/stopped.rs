@@ -49,7 +49,7 @@ pub fn back_up_with(
         return Err(StartError::NoMember.into());
     }
     durable.check(owner.node)?;
-    let replica = database::open(&durable, machine)?;
+    let handle = database::open(&durable, machine)?;
     // It only supplies the report.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
@@ -57,7 +57,7 @@ pub fn back_up_with(
     let (last, partitions) =
         (entries.last().map_or(snapshot.at, |entry| entry.at).index, logs.iter().count());
     let mut writer =
-        Writer::begin(out, Format { has_database: replica.is_some(), is_interleaved: partitions > 1 })?;
+        Writer::begin(out, Format { has_database: handle.is_some(), is_interleaved: partitions > 1 })?;
     writer.put(&BackupFrame::Head(Box::new(Head {
         owner: owner.clone(),
         snapshot,
@@ -65,9 +65,9 @@ pub fn back_up_with(
         hard_state,
         standing,
     })))?;
-    let gaps = write_logs(storage, (&logs, &metadata), on_gap, &mut writer)?;
-    if let Some(replica) = replica {
-        database::export(&replica, |part| writer.put(&BackupFrame::Database(part)))?;
+    let gaps = write_logs(storage, &logs, &metadata, on_gap, &mut writer)?;
+    if let Some(handle) = handle {
+        database::export(&handle, |part| writer.put(&BackupFrame::Database(part)))?;
     }
     writer.end()?;
     let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };
@@ -82,7 +82,8 @@ fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)>
 
 fn write_logs(
     storage: &mut impl Storage,
-    (logs, metadata): (&Logs<()>, &Metadata),
+    logs: &Logs<()>,
+    metadata: &Metadata,
     on_gap: OnGap,
     writer: &mut Writer<impl Write>,
 ) -> Result<Vec<Gap>, BackupError> {

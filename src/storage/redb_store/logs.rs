@@ -97,7 +97,9 @@ impl RedbStorage {
             }
             What::Restart(from) => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
-                (start, end, high_watermark) = (*from, *from, *from);
+                start = *from;
+                end = *from;
+                high_watermark = *from;
             }
             What::Committed(to) => high_watermark = *to,
             What::Remove => {

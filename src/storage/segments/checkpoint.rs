@@ -133,7 +133,8 @@ impl<F: Folder> Checkpoints<F> {
             return;
         }
         let (result, job) = mpsc::channel();
-        (self.job, self.begun_in) = (Some(job), last.number + 1);
+        self.job = Some(job);
+        self.begun_in = last.number + 1;
         let (folder, full) = (self.folder.share(), full.to_vec());
         self.folder.run(Box::new(move || {
             let length = advance(&folder, owner, &full, interval * INTERVALS_PER_JOB);

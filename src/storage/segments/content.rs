@@ -280,7 +280,8 @@ pub(super) fn read_readable(file: &impl FileBytes, mut offset: u64, mut buffer: 
             Err(error) if is_lost(&error) => block.fill(0),
             read => read?,
         }
-        (offset, buffer) = (offset + to_u64(length), rest);
+        offset += to_u64(length);
+        buffer = rest;
     }
     Ok(())
 }

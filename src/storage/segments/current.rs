@@ -99,7 +99,8 @@ impl<F: Folder> Current<F> {
         let serial = self.serial + 1;
         let checksum = self.segment.seal(self.end, serial, self.checksum, buffer);
         write(&mut self.file, self.end, buffer)?;
-        (self.serial, self.checksum) = (serial, checksum);
+        self.serial = serial;
+        self.checksum = checksum;
         self.end += to_u64(buffer.len());
         Ok(())
     }

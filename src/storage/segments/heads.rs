@@ -127,7 +127,8 @@ impl Block {
             let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
             let records = PayloadLocation { segment, at, length };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
-            (first, rest) = (entry.end(), &rest[used..]);
+            first = entry.end();
+            rest = &rest[used..];
             if from < first {
                 found.push(entry);
             }

@@ -100,7 +100,8 @@ pub(super) fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result
                     heads.note(&LocatedChange::Moved(partition, Entry { length, ..entry.clone() }));
                 }
             });
-            (heads.has_holes, heads.corrections) = (heads.has_holes || hole.is_some(), content.corrections);
+            heads.has_holes = heads.has_holes || hole.is_some();
+            heads.corrections = content.corrections;
         }
         Err(Fault::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(Fault::System(_) | Fault::Owner | Fault::Header(_) | Fault::Body(_)) => heads.has_holes = true,

@@ -92,7 +92,9 @@ impl Index {
     /// Gives a log this extent. The batches that it lacks are still to be found, where they were moved.
     pub(super) fn extend_to(&mut self, LogState { partition, start, end, high_watermark }: LogState) {
         let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
-        (log.start, log.end, log.high_watermark) = (start, end, high_watermark);
+        log.start = start;
+        log.end = end;
+        log.high_watermark = high_watermark;
         log.cut(&mut self.live);
     }
 
@@ -157,7 +159,8 @@ impl Index {
         live.bytes += new.bytes;
         match log.stretches.back_mut() {
             Some(last) if last.continues_with(&new) => {
-                (last.end, last.bytes) = (new.end, last.bytes + new.bytes);
+                last.end = new.end;
+                last.bytes += new.bytes;
             }
             Some(_) | None => {
                 live.stretches += 1;
@@ -189,7 +192,8 @@ impl Index {
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
             if let Some(last) = last {
-                (last.end, last.bytes) = (part.end, last.bytes + part.bytes);
+                last.end = part.end;
+                last.bytes += part.bytes;
             } else {
                 live.stretches += 1;
                 log.stretches.insert(next, part);
@@ -205,11 +209,15 @@ impl Index {
             What::Append(_) => {}
             What::Restart(start) => {
                 let before = logs.insert(partition, Log::new(*start));
-                before.iter().flat_map(|log| &log.stretches).for_each(|gone| forget(live, gone));
+                for gone in before.iter().flat_map(|log| &log.stretches) {
+                    forget(live, gone);
+                }
             }
             What::Remove => {
                 let before = logs.remove(&partition);
-                before.iter().flat_map(|log| &log.stretches).for_each(|gone| forget(live, gone));
+                for gone in before.iter().flat_map(|log| &log.stretches) {
+                    forget(live, gone);
+                }
             }
             What::Truncate(end) => {
                 let Some(log) = logs.get_mut(&partition) else { return };
@@ -271,14 +279,16 @@ fn keep(live: &mut BTreeMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
         return None;
     }
     let segment = live.entry(left.segment).or_default();
-    (segment.stretches, segment.bytes) = (segment.stretches + 1, segment.bytes + left.bytes);
+    segment.stretches += 1;
+    segment.bytes += left.bytes;
     Some(left)
 }
 
 /// Subtracts a removed stretch from the live data of its segment.
 fn forget(live: &mut BTreeMap<u64, Live>, gone: &LogExtent) {
     let Some(segment) = live.get_mut(&gone.segment) else { return };
-    (segment.stretches, segment.bytes) = (segment.stretches - 1, segment.bytes - gone.bytes);
+    segment.stretches -= 1;
+    segment.bytes -= gone.bytes;
     if segment.stretches == 0 {
         live.remove(&gone.segment);
     }

@@ -145,7 +145,9 @@ impl LogWrites {
 
     /// Appends the payloads to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
-        self.payloads.iter().for_each(|payload| buffer.extend_from_slice(payload));
+        for payload in &self.payloads {
+            buffer.extend_from_slice(payload);
+        }
     }
 
     pub(super) fn append(&mut self, other: LogWrites) {

@@ -179,7 +179,7 @@ impl<F: Folder> SegmentStorage<F> {
         salt: u64,
         segment_bytes: u64,
     ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::Everything)
+        Self::open_with(folder, owner, salt, segment_bytes, &Scope::Everything)
     }
 
     /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
@@ -212,20 +212,23 @@ impl<F: Folder> SegmentStorage<F> {
         segment_bytes: u64,
         report: impl Fn(Progress),
     ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::SinceCheckpoint(&report))
+        Self::open_with(folder, owner, salt, segment_bytes, &Scope::SinceCheckpoint(&report))
     }
 
     fn open_with(
         folder: F,
         owner: &Owner,
-        (salt, segment_bytes): (u64, u64),
+        salt: u64,
+        segment_bytes: u64,
         scope: &Scope<'_>,
     ) -> Result<SegmentStorage<F>, StorageError> {
         let owner = record::owner_hash(owner);
         let found = recovery::read(&folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
         let mut replay = found.replay;
         let (logs, mut scrub) = (replay.take_logs(), Scrub::default());
-        replay.damaged_segments().for_each(|segment| scrub.suspect(segment));
+        for segment in replay.damaged_segments() {
+            scrub.suspect(segment);
+        }
         let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
         let named = Arc::new(Mutex::new(NamedSnapshots { current, saved: None }));
         let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());

@@ -49,7 +49,8 @@ impl<F: Folder> SegmentStorage<F> {
                 vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
             });
             for batch in batches {
-                (from, bytes) = (batch.end(), bytes.saturating_sub(batch.records.len()));
+                from = batch.end();
+                bytes = bytes.saturating_sub(batch.records.len());
                 moved.moved(partition, batch);
             }
             self.mover.left.push_front((partition, from));

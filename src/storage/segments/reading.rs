@@ -97,7 +97,8 @@ impl<F: Folder> SegmentStorage<F> {
                 if !fits && !found.is_empty() {
                     return Ok(found);
                 }
-                (from, left) = (entry.end(), left.saturating_sub(bytes));
+                from = entry.end();
+                left = left.saturating_sub(bytes);
                 found.push(entry);
             }
         }

@@ -107,7 +107,8 @@ impl Replay {
             let valid = valid.map(|header| content.decode(end, header)).transpose()?;
             let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &next)) else { break };
             let header = decoded.header;
-            (latest, end) = (end, end + record_bytes(header.length));
+            latest = end;
+            end += record_bytes(header.length);
             if !decoded.is_confirmed {
                 self.damaged.get_or_insert((content.segment.number, latest));
                 self.apply_damaged(&decoded, &mut skipped)?;
@@ -186,7 +187,8 @@ impl Replay {
             skipped.other |= change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
         }
         self.awaiting_snapshot += decoded.payload_bytes;
-        (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
+        self.serial = decoded.header.serial;
+        self.checksum = decoded.header.checksum;
         Ok(())
     }
 
@@ -222,7 +224,9 @@ impl Replay {
             Record::State(state) => {
                 if self.serial == 0 {
                     self.before = state.last.value();
-                    state.logs.iter().for_each(|log| self.extend_log(*log));
+                    for log in &state.logs {
+                        self.extend_log(*log);
+                    }
                 }
                 // A damaged record may have truncated the log.
                 self.entries.truncate(self.entries.partition_point(|entry| entry.at.index <= state.last));
@@ -237,14 +241,17 @@ impl Replay {
             }
         }
         self.forget_compacted();
-        (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
+        self.serial = decoded.header.serial;
+        self.checksum = decoded.header.checksum;
     }
 
     /// Gives a log its extent after segments that were released.
     fn extend_log(&mut self, log: LogState) {
         let LogState { partition, start, end, high_watermark } = log;
         self.index.extend_to(log);
-        self.listed.iter_mut().for_each(|listed| listed.extend_to(partition, start..end, high_watermark));
+        if let Some(listed) = &mut self.listed {
+            listed.extend_to(partition, start..end, high_watermark);
+        }
         self.summaries.change(partition, &What::Trim(start));
     }
 
@@ -289,7 +296,9 @@ impl Replay {
         self.listed.take().unwrap_or_else(|| {
             let (logs, summaries) = (logs::begin(&self.index.states()), core::mem::take(&mut self.summaries));
             let mut stored: Vec<Stored> = logs.stored();
-            stored.iter_mut().for_each(|log| summaries.fill(log));
+            for log in stored.iter_mut() {
+                summaries.fill(log);
+            }
             logs.with_summaries(stored)
         })
     }

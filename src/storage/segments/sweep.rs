@@ -66,7 +66,8 @@ impl<F: Folder> SegmentStorage<F> {
                         lost.get_or_insert((partition, batch.first..batch.end()));
                     }
                     let (batches, bytes) = survey.sizes.entry(partition).or_default();
-                    (*batches, *bytes) = (*batches + 1, *bytes + to_u64(batch.records.len()));
+                    *batches += 1;
+                    *bytes += to_u64(batch.records.len());
                     true
                 });
             }
@@ -116,7 +117,11 @@ impl<F: Folder> SegmentStorage<F> {
             }
         };
         let mut heads = Heads::default();
-        let gap = content.scan(full.end, |decoded| decoded.changes().for_each(|found| heads.note(&found)));
+        let gap = content.scan(full.end, |decoded| {
+            for found in decoded.changes() {
+                heads.note(&found);
+            }
+        });
         heads.corrections = content.corrections;
         let damage = gap.map(|offset| StorageError::Damaged {
             place,

@@ -468,7 +468,8 @@ impl Writer {
         if self.bytes.len() > self.budget {
             return self.undo(start);
         }
-        (self.bytes[start], self.bytes[start + 1]) = (kind, length);
+        self.bytes[start] = kind;
+        self.bytes[start + 1] = length;
         self.updates += 1;
         true
     }

@@ -389,7 +389,8 @@ impl Table {
         }
         let entry = &mut self.entries[place.at()];
         entry.is_record_outdated |= epoch > entry.epoch && place != MemberIndex::OWN;
-        (entry.state, entry.epoch) = (state, epoch);
+        entry.state = state;
+        entry.epoch = epoch;
         if before != state {
             entry.since = second;
         }

@@ -12,7 +12,9 @@ use crate::base::primitives::{to_u64, to_usize};
 fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
     let (mut asked, mut told) = (Vec::new(), Vec::new());
     for now in millis.step_by(20).map(at) {
-        members.iter_mut().for_each(|swim| swim.handle_timeout(now));
+        for swim in members.iter_mut() {
+            swim.handle_timeout(now);
+        }
         while let Some((turn, output)) =
             (0..members.len()).find_map(|turn| Some((turn, members[turn].poll()?)))
         {
@@ -47,7 +49,9 @@ fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
             }
         }
     }
-    members.iter().for_each(Swim::assert_invariants);
+    for swim in members.iter() {
+        swim.assert_invariants();
+    }
     told
 }
 

@@ -67,7 +67,9 @@ fn answer_that_is_behind_the_record_replaces_nothing_and_accuses_no_member() {
 #[test]
 fn eight_fetches_run_at_a_time_and_each_answer_starts_the_next() {
     let mut swim = member(20);
-    (4..=20).for_each(|id| announce(&mut swim, 1, id, 1, &[1; 200]));
+    for id in 4..=20 {
+        announce(&mut swim, 1, id, 1, &[1; 200]);
+    }
     let fetches = asked_for_metadata(&pass(&mut swim, 1_000));
     assert_eq!(fetches.len(), 8);
     assert_eq!(asked_for_metadata(&answer(&mut swim, 1_001, fetches[0], 1, &[1; 200])).len(), 1);

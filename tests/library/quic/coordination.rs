@@ -279,7 +279,9 @@ async fn lease_opened_during_an_outage_stays_valid() {
     let mut cluster = Cluster::prepare(Nodes::new(3));
     let client = cluster.client();
     let opening = tokio::spawn(async move { client.lease(Duration::from_secs(1)).await });
-    (1..=3).for_each(|id| cluster.launch(id));
+    for id in 1..=3 {
+        cluster.launch(id);
+    }
     let lease = opening.await.expect("no panic").expect("a majority is up");
     assert!(lease.remaining().is_some());
 }

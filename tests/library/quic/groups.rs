@@ -38,7 +38,9 @@ async fn next(member: &mut GroupConsumer) -> GroupRecords {
 
 /// Removes the records from those that are due. None may come twice.
 fn tick_off(due: &mut BTreeSet<Bytes>, got: &GroupRecords) {
-    got.records.iter().for_each(|consumed| assert!(due.remove(&consumed.record.value), "{consumed:?}"));
+    for consumed in &got.records {
+        assert!(due.remove(&consumed.record.value), "{consumed:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

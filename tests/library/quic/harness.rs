@@ -155,7 +155,9 @@ impl Cluster {
     pub fn start_with(nodes: Nodes) -> Cluster {
         let ids: Vec<u64> = nodes.addresses.keys().copied().collect();
         let mut cluster = Cluster::prepare(nodes);
-        ids.into_iter().for_each(|id| cluster.launch(id));
+        for id in ids {
+            cluster.launch(id);
+        }
         cluster
     }
 

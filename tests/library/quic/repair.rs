@@ -46,7 +46,9 @@ fn damage(folder: &Path) {
     let third = (used - SEGMENT_HEADER_BYTES) / 3;
     let middle = SEGMENT_HEADER_BYTES + third..used - third;
     // Zeros are the space between records.
-    bytes[middle].iter_mut().filter(|byte| **byte != 0).for_each(|byte| *byte ^= 0xff);
+    for byte in bytes[middle].iter_mut().filter(|byte| **byte != 0) {
+        *byte ^= 0xff;
+    }
     std::fs::write(log, bytes).expect("it can be written");
 }
 
@@ -101,7 +103,9 @@ async fn corrupt_nodes_do_not_bootstrap_and_report_why_they_wait() {
         cluster.stop(node).await;
         damage(&cluster.nodes.data_dir(node));
     }
-    (1..=3).for_each(|node| cluster.launch(node));
+    for node in 1..=3 {
+        cluster.launch(node);
+    }
     let status = cluster.until(1, |status| status.refusal == Some(Refusal::Damaged)).await;
     assert_eq!(status.formation, FormationState::Damaged);
     sleep(Duration::from_secs(2)).await;
@@ -151,7 +155,9 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
     };
     let before = leaders(&cluster).await;
     for (node, offsets) in [(1, [0, 4, 6]), (2, [1, 4, 5]), (3, [2, 5, 6])] {
-        offsets.into_iter().for_each(|offset| decay(&cluster.nodes.data_dir(node), offset));
+        for offset in offsets {
+            decay(&cluster.nodes.data_dir(node), offset);
+        }
     }
 
     let (mut consumer, mut values) =

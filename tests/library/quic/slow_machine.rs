@@ -57,7 +57,9 @@ impl<const IS_FIXED: bool> Replicated for Count<IS_FIXED> {
     }
 
     fn query(&self, gate: Option<u8>) -> u64 {
-        gate.into_iter().for_each(pass);
+        if let Some(gate) = gate {
+            pass(gate);
+        }
         self.0
     }
 

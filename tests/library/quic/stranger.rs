@@ -92,8 +92,8 @@ pub fn issue_expired(authority: &Authority, folder: &Path) -> (PathBuf, PathBuf)
     let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca.pem"), authority_key).expect("an authority");
     let mut params = rcgen::CertificateParams::new(vec!["client.test.rivven".to_owned()]).expect("sound");
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    (params.not_before, params.not_after) =
-        (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2020, 1, 2));
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2020, 1, 2);
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
     let (certificate, key_file) = (folder.join("old.pem"), folder.join("old.key"));
     std::fs::write(&certificate, params.signed_by(&key, &issuer).expect("signed").pem()).expect("written");

@@ -37,7 +37,8 @@ impl Cluster {
         let recorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
         let (counts, guard) = (recorder.handle(), metrics::set_default_local_recorder(recorder));
         let (mut nodes, authority) = (Nodes::new(1), authority());
-        (nodes.limits, nodes.gossip) = (limits, true);
+        nodes.limits = limits;
+        nodes.gossip = true;
         let running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
         until(&running, "a leader", is_leader).await;
         let client = nodes.client(&issue(&authority, "test", Caller::Client));

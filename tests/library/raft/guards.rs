@@ -125,7 +125,9 @@ fn node_that_missed_the_admission_of_its_leader_catches_up_with_a_high_term() {
     let mut member = follower();
     member.receive(9, TERM, ballot(at(9, 9)));
     assert_eq!(member.term(), 3, "only a leader is believed");
-    (0..3).for_each(|_| member.receive(9, TERM, heartbeat(2)));
+    for _ in 0..3 {
+        member.receive(9, TERM, heartbeat(2));
+    }
     assert_eq!(member.term(), TERM);
 }
 

@@ -468,7 +468,9 @@ async fn a_batch_waits_for_one_read_at_most_and_a_read_for_one_batch() {
         until: Offset::new(1),
         bytes: 1,
     };
-    (0..400).for_each(|number| disk.read(ReadId::new(u64::from(number)), read(number)));
+    for number in 0..400 {
+        disk.read(ReadId::new(u64::from(number)), read(number));
+    }
     for id in 1..=20 {
         disk.submit(WriteBatch { id: WriteId::new(id), ..WriteBatch::default() });
         let mut reads = 0;

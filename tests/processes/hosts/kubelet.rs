@@ -32,7 +32,9 @@ impl Kubelet {
         fs::create_dir(lab.folder.path().join("secret")).expect("a writable folder");
         let mut kubelet =
             Kubelet { pods: BTreeMap::new(), signer: lab.host(9, 9), lab, container, last_address: 10 };
-        (0..3).for_each(|ordinal| kubelet.start(ordinal));
+        for ordinal in 0..3 {
+            kubelet.start(ordinal);
+        }
         kubelet.pod(0).exec(&format!("init --cluster prod {FIRST}")).expect("an empty volume");
         kubelet.renew_token();
         let issue = "access issue signer.operator --ttl 3650d --address rivven:9093";
@@ -60,12 +62,16 @@ impl Kubelet {
         for ordinal in ordinals {
             fs::remove_dir_all(self.delete(*ordinal, "-KILL").volume()).expect("a volume");
         }
-        ordinals.iter().for_each(|ordinal| self.start(*ordinal));
+        for ordinal in ordinals.iter() {
+            self.start(*ordinal);
+        }
     }
 
     /// Waits until all pods are ready voters, and checks that the last one has the key.
     fn assert_whole(&self) {
-        self.pods.keys().for_each(|ordinal| _ = self.ready(*ordinal));
+        for ordinal in self.pods.keys() {
+            self.ready(*ordinal);
+        }
         let health = until("a healthy cluster", || self.pod(0).exec("health").ok());
         assert_eq!(health.matches("voter").count() + 1, self.pods.len(), "{health}");
         assert_eq!(self.pod(2).exec("kv get colour").expect("it has the state").trim(), "blue");

@@ -40,7 +40,9 @@ fn cluster_bootstraps_and_runs_while_the_first_dns_server_is_down() {
     let Some(lab) = Lab::open() else { return };
     lab.name_servers[0].silence(true);
     let mut hosts = three(&lab);
-    hosts.iter_mut().for_each(|host| host.start(true));
+    for host in hosts.iter_mut() {
+        host.start(true);
+    }
     let leader = hosts[0].leader();
     put(&hosts[1], "1");
     let place = usize::try_from(leader - 1).expect("a node");
@@ -93,7 +95,9 @@ fn node_joins_through_a_dns_name_that_also_resolves_to_itself() {
 fn node_that_restarts_at_a_new_address_is_found_through_dns() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
-    hosts.iter_mut().for_each(|host| host.start(true));
+    for host in hosts.iter_mut() {
+        host.start(true);
+    }
     hosts[0].leader();
     put(&hosts[0], "before");
     hosts[2].stop("-TERM");
@@ -112,7 +116,9 @@ fn node_that_restarts_at_a_new_address_is_found_through_dns() {
 fn ca_is_rotated_while_the_nodes_run() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
-    hosts.iter_mut().for_each(|host| host.start(true));
+    for host in hosts.iter_mut() {
+        host.start(true);
+    }
     hosts[0].leader();
     let (live, new) = (lab.folder.path().join("certs"), lab.folder.path().join("new"));
     let out = new.display().to_string();
@@ -135,10 +141,16 @@ fn ca_is_rotated_while_the_nodes_run() {
     renewed(2);
     std::fs::copy(new.join("ca.pem"), live.join("ca.pem")).expect("a writable folder");
     renewed(3);
-    hosts.iter().for_each(|host| host.shell("ip link set up0 down"));
+    for host in hosts.iter() {
+        host.shell("ip link set up0 down");
+    }
     std::thread::sleep(Duration::from_secs(3));
-    hosts.iter().for_each(|host| host.shell("ip link set up0 up"));
-    hosts.iter().for_each(|host| _ = host.leader());
+    for host in hosts.iter() {
+        host.shell("ip link set up0 up");
+    }
+    for host in hosts.iter() {
+        host.leader();
+    }
     put(&hosts[0], "1");
 }
 
@@ -148,7 +160,9 @@ fn ca_is_rotated_while_the_nodes_run() {
 fn nodes_keep_running_while_external_dependencies_hang() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
-    hosts.iter_mut().for_each(|host| host.start(false));
+    for host in hosts.iter_mut() {
+        host.start(false);
+    }
     hosts[0].leader();
     // The commands read the same files, so they use a copy.
     let (live, copied) = (lab.folder.path().join("certs"), lab.folder.path().join("copy"));
@@ -166,5 +180,7 @@ fn nodes_keep_running_while_external_dependencies_hang() {
         put(host, &number.to_string());
         assert_eq!(get(host), number.to_string());
     }
-    hosts.iter_mut().for_each(|host| host.stop("-TERM"));
+    for host in hosts.iter_mut() {
+        host.stop("-TERM");
+    }
 }

@@ -55,7 +55,9 @@ struct World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        self.holders.values_mut().for_each(|holder| _ = end(holder));
+        for holder in self.holders.values_mut() {
+            end(holder);
+        }
     }
 }
 
@@ -70,7 +72,9 @@ fn end((holder, process): &mut (Holder, Child)) -> Option<ExitStatus> {
     let _ = process.kill();
     let status = process.wait().ok();
     // Without it, a script takes no further lock.
-    locker.into_iter().for_each(|locker| signal(locker, "-KILL"));
+    if let Some(locker) = locker {
+        signal(locker, "-KILL");
+    }
     status.filter(|status| status.signal() != Some(9))
 }
 
@@ -112,7 +116,11 @@ impl World {
         let (is_script, locker) = (disturbed.0.script.is_some(), disturbed.0.locker(&disturbed.1));
         match what {
             // The script goes on, and starts `lock` again.
-            Disturbance::Kill if is_script => locker.into_iter().for_each(|locker| signal(locker, "-KILL")),
+            Disturbance::Kill if is_script => {
+                if let Some(locker) = locker {
+                    signal(locker, "-KILL");
+                }
+            }
             Disturbance::Kill => {
                 kill(disturbed);
                 disturbed.1 = disturbed.0.start();
@@ -123,9 +131,13 @@ impl World {
                 cut_off(&mut disturbed.1, false);
             }
             Disturbance::Pause | Disturbance::CutOff => {
-                locker.into_iter().for_each(|locker| signal(locker, "-STOP"));
+                if let Some(locker) = locker {
+                    signal(locker, "-STOP");
+                }
                 sleep(OUTAGE).await;
-                locker.into_iter().for_each(|locker| signal(locker, "-CONT"));
+                if let Some(locker) = locker {
+                    signal(locker, "-CONT");
+                }
             }
             Disturbance::KillNode => {
                 let node = self.choices.between(1, 4);
@@ -169,7 +181,9 @@ async fn no_write_is_lost_or_repeated_while_lock_holders_fail() {
             world.disturb(what).await;
         }
     }
-    world.holders.values_mut().for_each(kill);
+    for holder in world.holders.values_mut() {
+        kill(holder);
+    }
 
     let accesses = world.counter.accesses();
     let accepted = accesses.iter().filter(|access| access.is_accepted);

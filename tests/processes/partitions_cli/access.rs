@@ -101,8 +101,8 @@ impl Site {
     /// Writes the file of a client from another CA, and returns the certificate of that CA.
     fn issue_externally(&self, name: &str, ca_lifetime: Duration) -> String {
         let mut params = CertificateParams::default();
-        (params.is_ca, params.not_after) =
-            (IsCa::Ca(BasicConstraints::Unconstrained), (SystemTime::now() + ca_lifetime).into());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = (SystemTime::now() + ca_lifetime).into();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("entropy")).expect("a CA");
         let mut params = CertificateParams::new([format!("{name}.prod.rivven")]).expect("a DNS name");
@@ -121,7 +121,9 @@ impl Site {
 #[test]
 fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
     let mut site = Site::start();
-    ["shop.client", "other.client", "alice.operator"].into_iter().for_each(|name| site.issue(name));
+    for name in ["shop.client", "other.client", "alice.operator"] {
+        site.issue(name);
+    }
     site.allows("other.client", "topic create payroll --partitions 1");
     let grants =
         "--write key:shop/ --read key:config/ --write lock:shop- --write topic:orders --write group:shop";
@@ -197,7 +199,9 @@ fn client_file_is_read_however_it_was_saved_and_never_quoted() {
 #[test]
 fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
     let mut site = Site::start();
-    ["shop.client", "alice.operator"].into_iter().for_each(|name| site.issue(name));
+    for name in ["shop.client", "alice.operator"] {
+        site.issue(name);
+    }
     site.watch(10, "shop.client");
     site.allows("alice.operator", "access revoke --certificate shop.client.pem");
     site.logs(&[10], &["is revoked"]);
@@ -219,7 +223,9 @@ fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
     site.allows("node", "snapshot");
 
     for step in ["recover", "restore --from prod.backup"] {
-        Vec::from_iter(site.0.processes.keys().copied()).into_iter().for_each(|number| site.0.kill(number));
+        for number in Vec::from_iter(site.0.processes.keys().copied()) {
+            site.0.kill(number);
+        }
         if step != "recover" {
             fs::remove_dir_all(site.0.folder.path().join("data-1")).expect("a directory");
         }
@@ -238,7 +244,9 @@ fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
 #[test]
 fn revoked_client_stops_holding_and_waiting_long_before_its_lease_ends() {
     let mut site = Site::start();
-    ["shop.client", "alice.operator"].into_iter().for_each(|name| site.issue(name));
+    for name in ["shop.client", "alice.operator"] {
+        site.issue(name);
+    }
     let lock = "lock stock --json --ttl 1h --config shop.client.pem -- sleep 1000";
     site.spawn(10, lock);
     site.logs(&[10], &["held"]);
@@ -262,7 +270,9 @@ fn connections_end_when_their_certificate_expires_or_their_ca_is_no_longer_trust
     let dropped = site.issue_externally("dropped.client", Duration::from_secs(3600));
     let ending = site.issue_externally("ending.client", Duration::from_secs(25));
     site.write("ca.pem", &format!("{own}{dropped}{ending}"));
-    (1..=3).for_each(|node| site.logs(&[node], &["the certificates were renewed"]));
+    for node in 1..=3 {
+        site.logs(&[node], &["the certificates were renewed"]);
+    }
     site.allows("node", "access issue brief.client --ttl 15s --authority .");
     for (number, name) in [(10, "ending.client"), (11, "brief.client"), (12, "dropped.client")] {
         site.watch(number, name);

@@ -85,7 +85,9 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
         "{told}"
     );
     fs::write(&file, [begin, ended.stdout].concat()).expect("it is ours");
-    [2, 3].into_iter().for_each(|node| nodes.kill(node));
+    for node in [2, 3] {
+        nodes.kill(node);
+    }
 
     let (first, second, authority) = (nodes.path("first"), nodes.path("second"), nodes.path(""));
     let restore =
@@ -189,7 +191,9 @@ fn backup_of_a_cluster_is_restored_in_the_directory_of_any_member() {
     nodes.shown(&["topic", "create", "orders", "--partitions", "2", "--replicas", "1"], 1);
     fed(&["produce", "orders", "--config", &nodes.config(1)], "tea\nwater\n");
     succeeds(&["backup", "--config", &format!("{}/node.yaml", folders[0]), "--out", &backup]);
-    [1, 2].into_iter().for_each(|node| nodes.kill(node));
+    for node in [1, 2] {
+        nodes.kill(node);
+    }
     for (folder, node) in folders.iter().zip(1..) {
         fs::remove_dir_all(format!("{folder}/data")).expect("it is ours");
         let told = succeeds(&["restore", "--folder", folder, "--from", &backup, "--unsafe", "--yes"]);

@@ -47,12 +47,14 @@ fn no_record_is_skipped_whatever_happens_to_the_topic() {
     fs::write(&file, r#"{"topic":"orders","partitions":{"0":10}}"#).expect("it is ours");
     let both = [["--position", &file, "--from", "latest"], ["--group", "billing", "--from", "latest"]];
     let both_print = |nodes: &Nodes, numbers: Range<u32>| {
-        both.iter().for_each(|options| {
-            assert_eq!(consume(nodes, options), Vec::from_iter(numbers.clone()), "{options:?}")
-        });
+        for options in both.iter() {
+            assert_eq!(consume(nodes, options), Vec::from_iter(numbers.clone()), "{options:?}");
+        }
     };
     both_print(&nodes, 10..10);
-    [10..12, 12..13, 13..15].into_iter().for_each(|numbers| produce(&nodes, numbers));
+    for numbers in [10..12, 12..13, 13..15] {
+        produce(&nodes, numbers);
+    }
     nodes.until(&["group", "describe", "billing", "orders"], 1, |group| group["partitions"][0]["lag"] == 5);
     both_print(&nodes, 10..15);
 

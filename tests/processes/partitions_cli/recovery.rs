@@ -53,7 +53,9 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
     nodes.create("orders", "3");
     nodes.create("scattered", "1");
     fed(&["produce", "orders", "--config", &nodes.config(1)], LINES);
-    (1..=3).for_each(|node| nodes.kill(node));
+    for node in 1..=3 {
+        nodes.kill(node);
+    }
 
     let told = nodes.shown(&["recover", "--unsafe", "--yes"], 3);
     assert!(told.contains("4 complete, 0 incomplete, 2 missing"), "{told}");

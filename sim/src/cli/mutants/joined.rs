@@ -68,7 +68,10 @@ fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>
             TokenTree::Ident(word) if word == "fn" => is_function = true,
             // The arguments are a group of their own, so an `impl` after `fn` belongs to the returned type.
             TokenTree::Ident(word) if word == "const" || (word == "impl" && is_function) => is_single = true,
-            TokenTree::Punct(mark) if mark.as_char() == ';' => (is_function, is_single) = (false, false),
+            TokenTree::Punct(mark) if mark.as_char() == ';' => {
+                is_function = false;
+                is_single = false;
+            }
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
                 if body.start < range.start && range.end < body.end {
@@ -78,7 +81,8 @@ fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>
                         (false, _) => body_around(group.stream(), range),
                     };
                 }
-                (is_function, is_single) = (false, false);
+                is_function = false;
+                is_single = false;
             }
             TokenTree::Group(_) | TokenTree::Ident(_) | TokenTree::Punct(_) | TokenTree::Literal(_) => {}
         }

@@ -49,7 +49,7 @@ mod tests {
         let command = Bytes::from("a");
         let mut commands = StateMachineSafety::default();
         if let Some(index) = executed_at {
-            commands.executes((1, LogIndex::new(index)), ticket.wrap(&command), "").unwrap();
+            commands.executes(1, LogIndex::new(index), ticket.wrap(&command), "").unwrap();
         }
         let mut history = History::default();
         history.call(ticket, Call::Command(command), 1);

@@ -16,7 +16,7 @@ pub struct AfterLoss {
 
 impl AfterLoss {
     /// Records that the cluster goes on above an index.
-    pub fn goes_on_above(&mut self, last: LogIndex) {
+    pub fn continues_above(&mut self, last: LogIndex) {
         self.last = Some(last);
     }
 
@@ -64,7 +64,7 @@ mod tests {
             checker.executed(known, at).is_ok()
         };
         assert!(judge(&checker, 5, 900));
-        checker.goes_on_above(LogIndex::new(10));
+        checker.continues_above(LogIndex::new(10));
         assert!(!judge(&checker, 5, 900));
         assert!(judge(&checker, 5, 9) && judge(&checker, 800, 900));
     }

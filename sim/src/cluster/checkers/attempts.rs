@@ -95,7 +95,8 @@ impl Attempts {
     /// Records that the client no longer waits for its last attempt, if that is still open.
     pub fn abandon(&mut self, now: Instant) {
         if let Some(last) = self.last.as_mut().filter(|last| last.is_open) {
-            (last.is_open, self.prefers_another) = (false, false);
+            last.is_open = false;
+            self.prefers_another = false;
             self.doubted.insert(last.to.clone(), now);
         }
     }

@@ -41,7 +41,7 @@ impl Committed {
     }
 
     /// Records that the cluster continues with one node, whose disk holds this state.
-    pub fn goes_on_alone(&mut self, durable: &Durable) {
+    pub fn continues_alone(&mut self, durable: &Durable) {
         let members = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
         let members = BTreeMap::from([(BIRTH.index, members.unwrap_or_default())]);
         *self = Committed { members, ..Committed::default() };
@@ -138,7 +138,9 @@ impl Committed {
         if let Ok(members) = self.members().after(change, at.term) {
             self.members.insert(at.index, members);
             self.demoted.extend(change.demoted());
-            change.promoted().chain(change.leavers()).for_each(|node| _ = self.demoted.remove(&node));
+            for node in change.promoted().chain(change.leavers()) {
+                self.demoted.remove(&node);
+            }
         }
     }
 
@@ -168,7 +170,7 @@ impl Committed {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::log_matching::tests::{batch, birth, born, entry};
+    use super::super::log_matching::tests::{batch, birth, entry, founded};
     use super::*;
     use rivven_cluster::id::WriteId;
     use rivven_cluster::node::WriteBatch;
@@ -180,7 +182,7 @@ pub(super) mod tests {
 
     #[test]
     fn commit_without_a_durable_quorum_is_a_violation() {
-        let (mut logs, mut promises) = (born(&[1, 2, 3]), DurablePromise::default());
+        let (mut logs, mut promises) = (founded(&[1, 2, 3]), DurablePromise::default());
         let one = batch(vec![entry(2, 2, "a")]);
         for node in 1..=3 {
             written(&mut promises, node, &birth());
@@ -196,7 +198,7 @@ pub(super) mod tests {
 
     #[test]
     fn different_entry_at_a_committed_index_is_a_violation() {
-        let (mut logs, mut promises) = (born(&[1, 2]), DurablePromise::default());
+        let (mut logs, mut promises) = (founded(&[1, 2]), DurablePromise::default());
         for node in 1..=2 {
             written(&mut promises, node, &birth());
             written(&mut promises, node, &batch(vec![entry(2, 2, "a")]));
@@ -210,7 +212,7 @@ pub(super) mod tests {
 
     #[test]
     fn overwriting_a_committed_entry_is_a_violation() {
-        let (mut logs, mut promises) = (born(&[1]), DurablePromise::default());
+        let (mut logs, mut promises) = (founded(&[1]), DurablePromise::default());
         for batch in [birth(), batch(vec![entry(2, 2, "a")])] {
             written(&mut promises, 1, &batch);
         }

@@ -87,7 +87,8 @@ impl Compaction {
         let log = self.nodes.entry(node).or_default();
         match output {
             Output::SaveSnapshot(snapshot) => {
-                (log.saved, log.is_new) = ((snapshot.at.index, to_u64(snapshot.state.len())), false);
+                log.saved = (snapshot.at.index, to_u64(snapshot.state.len()));
+                log.is_new = false;
             }
             Output::Send {
                 to: Peer::Node(to),

@@ -81,7 +81,9 @@ impl CompleteCopies {
             return;
         }
         if let Ok((ledger, _)) = ClusterState::restore(&snapshot.state) {
-            (self.ledger, self.applied, self.is_behind) = (ledger, snapshot.at.index, false);
+            self.ledger = ledger;
+            self.applied = snapshot.at.index;
+            self.is_behind = false;
             self.written.retain(|at, _| at.index > snapshot.at.index);
             self.partitions.clear();
             self.active.clear();
@@ -91,7 +93,7 @@ impl CompleteCopies {
     }
 
     /// Records that the cluster continues with one node, whose log begins with a new snapshot.
-    pub fn goes_on_alone(&mut self) {
+    pub fn continues_alone(&mut self) {
         *self = CompleteCopies { is_behind: true, ..CompleteCopies::default() };
     }
 
@@ -163,7 +165,9 @@ impl CompleteCopies {
             let before = self.partitions.range(PartitionId { topic, number: 0 }..);
             let before = before.take_while(|(id, _)| id.topic == topic).count();
             let numbers = (0..).take(now.max(before));
-            numbers.for_each(|number| self.note_partition(PartitionId { topic, number }));
+            for number in numbers {
+                self.note_partition(PartitionId { topic, number });
+            }
         }
         let nodes = self.ledger.metadata().nodes();
         let active = nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);

@@ -22,7 +22,9 @@ impl Checkers {
         }
         let verdict = self.links.output(node, output).and(self.forwards.output(node, output));
         self.note(verdict);
-        self.cluster_time.iter_mut().for_each(|time| time.output(node, output, self.now));
+        if let Some(time) = &mut self.cluster_time {
+            time.output(node, output, self.now);
+        }
         if let Output::Write(batch) = output {
             self.disruption.note_entries(node, &batch.entries);
         }
@@ -75,7 +77,9 @@ impl Checkers {
                 Some(_) => Ok(()),
             },
         ];
-        verdicts.into_iter().for_each(|verdict| self.note(verdict));
+        for verdict in verdicts {
+            self.note(verdict);
+        }
         let applied = machine.indexes().map(|indexes| indexes.applied).unwrap_or_default();
         self.links.ended(node, applied, machine.deadline().is_some_and(|due| due <= local));
     }

@@ -131,7 +131,8 @@ impl Coordination {
             return;
         }
         self.is_incomplete |= content.is_none() || index != self.read.next();
-        (self.read, self.level) = (index, level);
+        self.read = index;
+        self.level = level;
         // A new leader begins its term with an empty entry.
         if let Some(Content::Command(entry)) = content.filter(|_| !self.is_incomplete)
             && !entry.is_empty()
@@ -304,7 +305,9 @@ mod tests {
         let executed = machine.take_executed();
         let indexes: Vec<u64> = executed.iter().map(|executed| executed.index.value()).collect();
         assert_eq!(indexes, [5, 8], "one command came twice, one too late");
-        executed.iter().for_each(|executed| checker.executed(executed));
+        for executed in executed.iter() {
+            checker.executed(executed);
+        }
         let shape = Shape::light(1);
         assert!(
             checker.judge(&shape).iter().any(Result::is_err),
@@ -312,7 +315,9 @@ mod tests {
         );
         let ended = machine.take_ended();
         assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
-        ended.into_iter().for_each(|end| checker.session_ended(end));
+        for end in ended {
+            checker.session_ended(end);
+        }
         assert_eq!(checker.judge(&shape), vec![Ok(()); 9]);
         assert_eq!(checker.lasting_session(), None);
         assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);

@@ -59,7 +59,8 @@ impl Disruption {
             if let Content::Change(change) = content
                 && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
             {
-                (self.last_change, self.proposed) = (Some(*at), Some(((node, at.term), change.clone())));
+                self.last_change = Some(*at);
+                self.proposed = Some(((node, at.term), change.clone()));
             }
         }
     }

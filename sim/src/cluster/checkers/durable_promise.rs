@@ -35,7 +35,7 @@ struct Disk {
 
 impl DurablePromise {
     /// Records that the cluster continues with `node` alone, whose disk holds this state.
-    pub fn goes_on_alone(&mut self, node: u64, durable: &Durable) {
+    pub fn continues_alone(&mut self, node: u64, durable: &Durable) {
         let disk = Disk { durable: durable.clone(), begins_anew: true, ..Disk::default() };
         *self = DurablePromise { disks: BTreeMap::from([(node, disk)]), former: BTreeMap::new() };
     }
@@ -86,7 +86,8 @@ impl DurablePromise {
         if let Some(batch) = disk.in_flight.take() {
             with_in_flight.apply(&batch);
         }
-        (disk.saving, disk.saved) = (None, None);
+        disk.saving = None;
+        disk.saved = None;
         let fits = *found == disk.durable || *found == with_in_flight;
         let expected = core::mem::replace(&mut disk.durable, found.clone());
         if fits {

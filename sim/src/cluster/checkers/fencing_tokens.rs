@@ -52,7 +52,7 @@ impl FencingTokens {
     }
 
     /// Records that the cluster continues with one node.
-    pub fn goes_on_alone(&mut self) {
+    pub fn continues_alone(&mut self) {
         let highest = self.shown.last_key_value().map(|(token, _)| *token);
         self.former = highest.unwrap_or_default().max(self.former);
     }
@@ -72,7 +72,7 @@ mod tests {
         assert!(checker.shows(2, token(5)).is_err());
         checker.started(1);
         assert!(checker.shows(1, token(5)).is_err(), "its process before has shown it");
-        checker.goes_on_alone();
+        checker.continues_alone();
         assert!(checker.shows(1, token(4)).is_err());
         assert_eq!(checker.shows(1, token(6)), Ok(()));
     }

@@ -15,8 +15,8 @@ use rivven_cluster::kv::Entry;
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::{Records, Rule, Verdict, broken};
-use crate::cluster::workload::admin::FIRST_TOPIC;
 use crate::cluster::workload::formats::GROUP;
+use crate::cluster::workload::names::FIRST_TOPIC;
 
 /// Something that a member of the group reports.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ pub struct Groups {
 
 impl Groups {
     /// Records that the cluster continues with one node.
-    pub fn goes_on_alone(&mut self) {
+    pub fn continues_alone(&mut self) {
         self.has_lost = true;
     }
 

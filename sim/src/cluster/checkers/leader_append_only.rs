@@ -48,13 +48,13 @@ impl LeaderAppendOnly {
 
 #[cfg(test)]
 mod tests {
-    use super::super::log_matching::tests::{batch, born, entry};
+    use super::super::log_matching::tests::{batch, entry, founded};
     use super::*;
     use rivven_cluster::id::NodeId;
 
     #[test]
     fn a_leader_that_replaces_its_own_entry_is_a_violation() {
-        let mut logs = born(&[1]);
+        let mut logs = founded(&[1]);
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = LeaderAppendOnly::default();
         let leads = SoftState { role: Role::Leader, term: Term::new(2), leader: NodeId::new(1) };

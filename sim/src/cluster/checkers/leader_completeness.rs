@@ -36,13 +36,13 @@ impl LeaderCompleteness {
 mod tests {
     use super::super::DurablePromise;
     use super::super::committed::tests::written;
-    use super::super::log_matching::tests::{batch, birth, born, entry};
+    use super::super::log_matching::tests::{batch, birth, entry, founded};
     use super::*;
     use rivven_cluster::id::LogIndex;
 
     #[test]
     fn a_leader_without_a_committed_entry_is_a_violation() {
-        let (mut logs, mut promises) = (born(&[1, 2, 3]), DurablePromise::default());
+        let (mut logs, mut promises) = (founded(&[1, 2, 3]), DurablePromise::default());
         for node in 1..=2 {
             written(&mut promises, node, &birth());
             written(&mut promises, node, &batch(vec![entry(2, 2, "a")]));

@@ -281,9 +281,9 @@ mod tests {
 
     fn judge(ends: &[u64]) -> Verdict {
         let mut leases = log(seconds(4));
-        ends.iter().for_each(|index| {
-            leases.record_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) })
-        });
+        for index in ends.iter() {
+            leases.record_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) });
+        }
         leases.judge(LogIndex::new(5), LogIndex::new(5))
     }
 

@@ -75,7 +75,9 @@ impl Links {
                 known.arrived.insert(*id);
             }
             Input::Written(_) => {
-                known.ungreeted.values_mut().for_each(|writes| *writes += 1);
+                for writes in known.ungreeted.values_mut() {
+                    *writes += 1;
+                }
                 if let Some((name, _)) = known.ungreeted.iter().find(|(_, writes)| **writes > WRITES_MAX) {
                     return broken(Rule::Formation, format!("node {node} does not greet the node at {name}"));
                 }

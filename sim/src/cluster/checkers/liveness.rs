@@ -81,8 +81,10 @@ mod tests {
 
     fn judge(called_ms: u64, outcome: Outcome) -> Verdict {
         let mut shape = Shape::light(1);
-        (shape.faults_until, shape.quorum_until) = (10_000, 30_000);
-        (shape.work_until, shape.ends) = (45_000, 50_000);
+        shape.faults_until = 10_000;
+        shape.quorum_until = 30_000;
+        shape.work_until = 45_000;
+        shape.ends = 50_000;
         let (mut history, ticket) = (History::default(), Ticket { client: 1, operation: 1 });
         history.call(ticket, Call::Command(Bytes::new()), called_ms * 1_000_000);
         history.end(ticket, called_ms * 1_000_000 + 1, outcome);

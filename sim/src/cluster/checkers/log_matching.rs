@@ -81,7 +81,9 @@ impl LogMatching {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
         log.begin(snapshot, self.prefixes.get(&snapshot.at).map(|(_, hash)| *hash));
-        durable.entries.iter().for_each(|entry| _ = log.put(entry));
+        for entry in durable.entries.iter() {
+            log.put(entry);
+        }
         let indexes = (log.start..).map(LogIndex::new);
         indexes.zip(log.prefixes).collect()
     }
@@ -149,7 +151,7 @@ pub(super) mod tests {
         WriteBatch { snapshot: Some(snapshot), ..WriteBatch::default() }
     }
 
-    pub fn born(nodes: &[u64]) -> LogMatching {
+    pub fn founded(nodes: &[u64]) -> LogMatching {
         let mut checker = LogMatching::default();
         for node in nodes {
             checker.written(*node, &birth()).unwrap();
@@ -159,21 +161,21 @@ pub(super) mod tests {
 
     #[test]
     fn different_commands_at_the_same_position_are_a_violation() {
-        let mut checker = born(&[1, 2]);
+        let mut checker = founded(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         assert!(checker.written(2, &batch(vec![entry(2, 2, "b")])).is_err());
     }
 
     #[test]
     fn different_prefix_before_the_same_entry_is_a_violation() {
-        let mut checker = born(&[1, 2]);
+        let mut checker = founded(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 4, "c")])).unwrap();
         assert!(checker.written(2, &batch(vec![entry(2, 3, "b"), entry(3, 4, "c")])).is_err());
     }
 
     #[test]
     fn replaced_log_suffix_is_not_a_violation() {
-        let mut checker = born(&[1, 2]);
+        let mut checker = founded(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 2, "b")])).unwrap();
         checker.written(2, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();
         checker.written(1, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();

@@ -92,7 +92,7 @@ impl Machines {
             );
         }
         process.judge_timers(node, machine)?;
-        let Some(index) = process.appended.take().filter(|_| machine.pending_order().is_some()) else {
+        let Some(index) = process.appended.take().filter(|_| machine.pending_task().is_some()) else {
             return Ok(());
         };
         let lag = machine.health().apply_lag;

@@ -39,7 +39,7 @@ impl MetadataRules {
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `shared`.
-    pub fn goes_on_alone(&mut self, shared: LogIndex) {
+    pub fn continues_alone(&mut self, shared: LogIndex) {
         self.states.split_off(&shared.next());
         self.epochs.clear();
         self.stirred.clear();
@@ -63,14 +63,14 @@ impl MetadataRules {
             // numbers again.
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
         }
-        let verdict = self.judge(node, (at, hash), metadata);
+        let verdict = self.judge(node, at, hash, metadata);
         if self.newest.as_ref().is_none_or(|(newest, _)| *newest < at) {
             self.newest = Some((at, metadata.clone()));
         }
         (verdict, true)
     }
 
-    fn judge(&mut self, node: u64, (at, hash): (LogIndex, u64), metadata: &Metadata) -> Verdict {
+    fn judge(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
         let violation = |what: String| broken(Rule::Metadata, format!("node {node} at {at}: {what}"));
         let (expected, first) = *self.states.entry(at).or_insert((hash, node));
         if expected != hash {
@@ -290,7 +290,10 @@ pub(super) mod tests {
             &|partition| partition.eligible = vec![id(2)],
             &|partition| partition.in_sync.retain(|node| *node != id(1)),
             &|partition| partition.leader = None,
-            &|partition| (partition.replicas[2], partition.in_sync[2]) = (id(9), id(9)),
+            &|partition| {
+                partition.replicas[2] = id(9);
+                partition.in_sync[2] = id(9);
+            },
         ];
         for change in broken {
             let mut partition = sound.clone();

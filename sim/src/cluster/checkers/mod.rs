@@ -294,7 +294,7 @@ impl Checkers {
     /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
     pub(crate) fn restored<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let recorded = machine.state_machine();
-        if recorded.stored().is_some() && machine.pending_order().is_none() && recorded.take_restored() {
+        if recorded.stored().is_some() && machine.pending_task().is_none() && recorded.take_restored() {
             self.databases.may_lack_state(node);
             self.commands.started(node, Some(machine.machine_status().applied));
         }
@@ -470,29 +470,32 @@ impl Checkers {
 
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
-    pub fn goes_on_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
-        durable.snapshot.iter().for_each(|snapshot| self.databases.forget_after(snapshot.at.index));
+    pub fn continues_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
+        if let Some(snapshot) = &durable.snapshot {
+            self.databases.forget_after(snapshot.at.index);
+        }
         self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
         self.controller = Controller::default();
         let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
-        self.commands.goes_on_alone(shared, self.last);
-        self.metadata.goes_on_alone(shared);
-        self.records.goes_on_alone(node, &durable.logs);
-        self.committed.goes_on_alone(durable);
-        self.promises.goes_on_alone(node, durable);
+        self.commands.continues_alone(shared, self.last);
+        self.metadata.continues_alone(shared);
+        self.records.continues_alone(node, &durable.logs);
+        self.committed.continues_alone(durable);
+        self.promises.continues_alone(node, durable);
         self.stored.emptied(node);
-        self.sessions.goes_on_alone();
-        self.tokens.goes_on_alone();
-        self.copies.goes_on_alone();
-        self.access.goes_on_alone(&held.durable);
-        self.survivor.goes_on_alone(node, &held.holdings);
+        self.sessions.continues_alone();
+        self.tokens.continues_alone();
+        self.copies.continues_alone();
+        self.access.continues_alone(&held.durable);
+        self.survivor.continues_alone(node, &held.holdings);
         // The checker does not know what is left of the keys.
         self.coordination = None;
-        self.after_loss.goes_on_above(self.last);
-        self.groups.goes_on_alone();
+        self.after_loss.continues_above(self.last);
+        self.groups.continues_alone();
         (self.cluster_time, self.read_indexes, self.readiness, self.commit, self.latest_leader) =
             Default::default();
-        (self.logs, self.elections) = (LogMatching::default(), ElectionSafety::default());
+        self.logs = LogMatching::default();
+        self.elections = ElectionSafety::default();
     }
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
@@ -524,7 +527,9 @@ impl Checkers {
         self.machines.started(node);
         self.compaction.started(node);
         self.links.started(node);
-        self.cluster_time.iter_mut().for_each(|time| time.started(node));
+        if let Some(time) = &mut self.cluster_time {
+            time.started(node);
+        }
         if let Some(votes) = &mut self.votes {
             votes.started(node, durable.standing.cluster().is_some(), self.now);
         }
@@ -602,11 +607,15 @@ impl Checkers {
         self.clusters.written(node);
         self.begins_again.remove(&node);
         if let Some(batch) = self.promises.written(node, *id) {
-            batch.standing.iter().for_each(|standing| self.formation.stands(node, standing));
+            if let Some(standing) = &batch.standing {
+                self.formation.stands(node, standing);
+            }
             let verdict = self.logs.written(node, &batch);
             self.note(verdict);
             self.copies.written(&batch.entries);
-            batch.snapshot.iter().chain(&batch.compact).for_each(|snapshot| self.copies.saved(snapshot));
+            for snapshot in batch.snapshot.iter().chain(&batch.compact) {
+                self.copies.saved(snapshot);
+            }
             if let Some(snapshot) = &batch.snapshot {
                 let verdict = self.committed.rewritten(node, snapshot.at.index.next(), &self.logs);
                 self.note(verdict);
@@ -624,8 +633,12 @@ impl Checkers {
         if let Message::Raft(message) = message {
             self.read_leases.hears(node, message, self.now);
             self.disruption.hears(node, from, message);
-            self.votes.iter_mut().for_each(|votes| votes.hears(node, message, self.now));
-            self.cluster_time.iter_mut().for_each(|time| time.hears(node, message, self.now));
+            if let Some(votes) = &mut self.votes {
+                votes.hears(node, message, self.now);
+            }
+            if let Some(time) = &mut self.cluster_time {
+                time.hears(node, message, self.now);
+            }
         } else if matches!(message, Message::ReadIndexAt { .. })
             && message.is_probe()
             && from != self.latest_leader.1
@@ -779,7 +792,9 @@ impl Checkers {
                 self.readiness.misled(node, self.now);
             }
             self.controller.leads(standing.term, indexes);
-            self.cluster_time.iter_mut().for_each(|time| time.leads(standing.term, indexes.last, self.now));
+            if let Some(time) = &mut self.cluster_time {
+                time.leads(standing.term, indexes.last, self.now);
+            }
         }
     }
 
@@ -1021,7 +1036,9 @@ impl Checkers {
     /// Checks the ended sessions that the state machine of `node` has learned of.
     pub fn sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
         if let Some(coordination) = self.coordination.as_mut().filter(|_| !self.clusters.is_elsewhere(node)) {
-            ended.iter().for_each(|end| coordination.session_ended(*end));
+            for end in ended.iter() {
+                coordination.session_ended(*end);
+            }
         }
     }
 
@@ -1083,7 +1100,9 @@ impl Checkers {
         self.note(Liveness::judge(shape, history));
         self.note(self.records.judge_unwritten());
         let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));
-        verdicts.into_iter().flatten().for_each(|verdict| self.note(verdict));
+        for verdict in verdicts.into_iter().flatten() {
+            self.note(verdict);
+        }
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
         self.note(self.groups.judge_revocations(changes, &self.records));
         if !is_sampled || self.commands.has_gone_on_alone() {

@@ -27,7 +27,7 @@ pub struct OneCluster {
     elsewhere: BTreeSet<u64>,
     /// Whether the first cluster has acknowledged a write since a second one exists. `beside` is a node of the second
     /// cluster that has done so.
-    goes_on: bool,
+    continues: bool,
     beside: Option<u64>,
     /// Time before which the clusters cannot have found each other.
     excused_until: Duration,
@@ -75,9 +75,9 @@ impl OneCluster {
         if self.is_elsewhere(node) {
             self.beside = Some(node);
         } else {
-            self.goes_on = true;
+            self.continues = true;
         }
-        match self.beside.filter(|_| self.goes_on) {
+        match self.beside.filter(|_| self.continues) {
             None => Ok(()),
             Some(node) => {
                 let what = format!("node {node} has founded a second cluster, and both acknowledge writes");

@@ -45,13 +45,15 @@ impl Checkers {
     pub fn operator_wipes(&mut self, node: u64, is_planned: bool) {
         if let Some(id) = NodeId::new(node).filter(|_| is_planned) {
             self.procedures.wiped(id, self.now);
-            self.records.is_whole();
+            self.records.note_whole();
         }
         self.disk_emptied(node);
     }
 
     /// Records that a node has joined at the address of another one.
     pub fn replaces(&mut self, node: NodeId, former: u64) {
-        NodeId::new(former).into_iter().for_each(|former| self.procedures.replaces(node, former));
+        if let Some(former) = NodeId::new(former) {
+            self.procedures.replaces(node, former);
+        }
     }
 }

@@ -150,7 +150,7 @@ mod tests {
         executed.sort_by_key(|(index, ..)| *index);
         for (index, client, command, (called, returned), answer) in executed {
             let index = LogIndex::new(index);
-            commands.executes((1, index), ticket(client).wrap(&command), "").unwrap();
+            commands.executes(1, index, ticket(client).wrap(&command), "").unwrap();
             history.call(ticket(client), Call::Command(command), called);
             history.end(ticket(client), returned, Outcome::Done { index, answer });
         }
@@ -175,7 +175,7 @@ mod tests {
             let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
             let mut map = KeyValue::default();
             let stored = map.apply(LogIndex::new(5), &put());
-            commands.executes((1, LogIndex::new(5)), ticket(1).wrap(&put()), "").unwrap();
+            commands.executes(1, LogIndex::new(5), ticket(1).wrap(&put()), "").unwrap();
             history.call(ticket(1), Call::Command(put()), 1);
             history.end(ticket(1), 10, Outcome::Done { index: LogIndex::new(5), answer: stored });
             history.call(ticket(2), Call::Query(Bytes::from("k")), called);
@@ -194,9 +194,9 @@ mod tests {
         let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
         let app = DefaultApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);
-        commands.executes((1, LogIndex::new(2)), ticket(1).wrap(&put()), "").unwrap();
+        commands.executes(1, LogIndex::new(2), ticket(1).wrap(&put()), "").unwrap();
         assert_eq!(Oracle::judge(&app, &history, &commands), Ok(()));
-        commands.executes((1, LogIndex::new(3)), ticket(1).wrap(&get()), "").unwrap();
+        commands.executes(1, LogIndex::new(3), ticket(1).wrap(&get()), "").unwrap();
         assert!(Oracle::judge(&app, &history, &commands).is_err());
     }
 }

@@ -83,7 +83,8 @@ impl Retained {
     /// is the age of the youngest dropped batch, if known.
     pub(super) fn allows(
         &self,
-        (node, id): (u64, TopicId),
+        node: u64,
+        id: TopicId,
         version: u32,
         left: u64,
         age: Option<Duration>,
@@ -118,9 +119,9 @@ mod tests {
     #[test]
     fn remaining_records_must_satisfy_the_retention_policy() {
         let retained = said(&[(1, Some(500))]);
-        assert!(retained.allows((1, TOPIC), 1, 500, None));
-        assert!(!retained.allows((1, TOPIC), 1, 499, None));
-        assert!(!said(&[(1, None)]).allows((1, TOPIC), 1, 500, None));
+        assert!(retained.allows(1, TOPIC, 1, 500, None));
+        assert!(!retained.allows(1, TOPIC, 1, 499, None));
+        assert!(!said(&[(1, None)]).allows(1, TOPIC, 1, 500, None));
     }
 
     #[test]
@@ -128,7 +129,7 @@ mod tests {
         let kept = Retention { bytes: None, seconds: Some(60) };
         let said = BTreeMap::from([(TOPIC, BTreeMap::from([(1, kept)]))]);
         let retained = Retained { said, ..Retained::default() };
-        let allows = |age| retained.allows((1, TOPIC), 1, 0, Some(Duration::from_secs(age)));
+        let allows = |age| retained.allows(1, TOPIC, 1, 0, Some(Duration::from_secs(age)));
         assert!(allows(60) && !allows(50));
     }
 
@@ -143,15 +144,15 @@ mod tests {
             retained.heard.insert((1, TOPIC), version);
         };
         settle(&mut retained, true, 1);
-        assert!(retained.allows((1, TOPIC), 2, 392, None), "heard of in the same step: seed 7970");
-        assert!(!retained.allows((1, TOPIC), 2, 299, None));
+        assert!(retained.allows(1, TOPIC, 2, 392, None), "heard of in the same step: seed 7970");
+        assert!(!retained.allows(1, TOPIC, 2, 299, None));
         settle(&mut retained, false, 2);
         assert!(
-            retained.allows((1, TOPIC), 2, 392, None),
+            retained.allows(1, TOPIC, 2, 392, None),
             "decided in the step before, and written now: seed 10435"
         );
         settle(&mut retained, true, 2);
         settle(&mut retained, true, 2);
-        assert!(!retained.allows((1, TOPIC), 2, 392, None));
+        assert!(!retained.allows(1, TOPIC, 2, 392, None));
     }
 }

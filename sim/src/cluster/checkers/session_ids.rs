@@ -27,7 +27,7 @@ impl SessionIds {
     }
 
     /// Records that the cluster continues with one node.
-    pub fn goes_on_alone(&mut self) {
+    pub fn continues_alone(&mut self) {
         self.former = self.told.last().copied().unwrap_or_default().max(self.former);
     }
 }
@@ -43,7 +43,7 @@ mod tests {
         assert_eq!(checker.opened(1, id(9)), Ok(()));
         assert_eq!(checker.opened(2, id(5)), Ok(()), "an answer may be late");
         assert!(checker.opened(2, id(9)).is_err());
-        checker.goes_on_alone();
+        checker.continues_alone();
         assert!(checker.opened(1, id(7)).is_err());
         assert_eq!(checker.opened(1, id(10)), Ok(()));
     }

@@ -40,7 +40,7 @@ impl StateMachineSafety {
 
     /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
     /// after that, up to `last`, are lost.
-    pub fn goes_on_alone(&mut self, shared: LogIndex, last: LogIndex) {
+    pub fn continues_alone(&mut self, shared: LogIndex, last: LogIndex) {
         for lost in self.executed.split_off(&shared.next()).into_values() {
             self.places.remove(&xxh3_128(&lost.command));
         }
@@ -187,7 +187,8 @@ mod tests {
         /// Records a command that a node of a key-value map has executed.
         pub(in crate::cluster::checkers) fn executes(
             &mut self,
-            (node, index): (u64, LogIndex),
+            node: u64,
+            index: LogIndex,
             command: impl Into<Bytes>,
             answer: &'static str,
         ) -> Verdict {
@@ -197,7 +198,7 @@ mod tests {
     }
 
     fn apply(checker: &mut StateMachineSafety, node: u64, index: u64, command: &'static str) -> Verdict {
-        checker.executes((node, LogIndex::new(index)), command, "done")
+        checker.executes(node, LogIndex::new(index), command, "done")
     }
 
     #[test]
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert_eq!(apply(&mut checker, 2, 2, "a"), Ok(()));
         assert!(apply(&mut checker, 3, 2, "b").is_err());
-        let other_answer = checker.executes((4, LogIndex::new(2)), "a", "not done").unwrap_err();
+        let other_answer = checker.executes(4, LogIndex::new(2), "a", "not done").unwrap_err();
         assert!(other_answer.what.ends_with("to b\"a\", b\"not done\", not b\"done\""), "{other_answer}");
     }
 
@@ -214,8 +215,8 @@ mod tests {
     fn command_applied_twice_is_a_violation() {
         let mut checker = StateMachineSafety::default();
         let command = Ticket { client: 1, operation: 1 }.wrap(b"a");
-        assert_eq!(checker.executes((1, LogIndex::new(2)), command.clone(), "done"), Ok(()));
-        assert!(checker.executes((1, LogIndex::new(3)), command, "done").is_err());
+        assert_eq!(checker.executes(1, LogIndex::new(2), command.clone(), "done"), Ok(()));
+        assert!(checker.executes(1, LogIndex::new(3), command, "done").is_err());
     }
 
     #[test]

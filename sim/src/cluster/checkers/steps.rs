@@ -60,7 +60,8 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, item: usize) {
-        (self.sum, self.largest) = (self.sum + item, self.largest.max(item));
+        self.sum += item;
+        self.largest = self.largest.max(item);
     }
 
     fn counted(self) -> usize {

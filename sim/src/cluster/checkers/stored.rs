@@ -152,7 +152,8 @@ impl DiskSummary {
     fn begin(&mut self, snapshot: Option<&Snapshot>) {
         let Some(snapshot) = snapshot else { return };
         self.start = beginning(snapshot);
-        (self.sums, self.base) = (VecDeque::new(), 0);
+        self.sums = VecDeque::new();
+        self.base = 0;
     }
 
     fn put(&mut self, entries: &[Entry]) {
@@ -202,7 +203,9 @@ mod tests {
         let much_older = durable(Vec::new());
         for (damages, is_explained) in [(1, false), (2, true)] {
             let mut checker = written();
-            (0..damages).for_each(|_| checker.damaged(1));
+            for _ in 0..damages {
+                checker.damaged(1);
+            }
             assert_eq!(checker.started(1, &much_older, false).is_ok(), is_explained, "{damages}");
         }
     }

@@ -1,7 +1,7 @@
 //! (Ours, survivor) The only survivor of a recovery or a restore leads every partition of which it has a replica.
 //!
 //! It must do so without operator action, because no better copy will ever appear. Its logs are checked like those of
-//! any other leader; see [`Records::goes_on_alone`](super::Records::goes_on_alone).
+//! any other leader; see [`Records::continues_alone`](super::Records::goes_on_alone).
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub struct Survivor {
 
 impl Survivor {
     /// Records that the cluster continues with `node` alone.
-    pub fn goes_on_alone(&mut self, node: u64, holdings: &Holdings) {
+    pub fn continues_alone(&mut self, node: u64, holdings: &Holdings) {
         self.begins = Some((node, holdings.clone()));
     }
 
@@ -75,7 +75,7 @@ mod tests {
         let partition = place(&metadata);
         let survivor = |metadata: &Metadata, missing| {
             let mut checker = Survivor::default();
-            checker.goes_on_alone(1, &Holdings { missing, ..Holdings::default() });
+            checker.continues_alone(1, &Holdings { missing, ..Holdings::default() });
             assert_eq!(checker.settled(2, metadata), Ok(()), "another node");
             assert_eq!(checker.settled(1, metadata), Ok(()));
             checker

@@ -10,7 +10,8 @@ impl Plan<'_> {
     pub(super) fn ailment(&mut self, node: u64) {
         let what = Ailment::ALL[to_usize(self.stream.below(6))];
         let shape = &mut *self.shape;
-        (shape.upgrade_at, shape.rest) = (0, None);
+        shape.upgrade_at = 0;
+        shape.rest = None;
         let lasts = 20 * shape.election_max
             + match what {
                 Ailment::ClosedGossipPort => {

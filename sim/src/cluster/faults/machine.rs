@@ -108,6 +108,8 @@ impl Plan<'_> {
         }
         let until = self.shape.faults_until - 1;
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
-        self.faults.iter_mut().for_each(|window| window.ends = until);
+        for window in self.faults.iter_mut() {
+            window.ends = until;
+        }
     }
 }

@@ -112,7 +112,8 @@ impl<'a> Plan<'a> {
         let count = self.stream.below(3).min(NODES_MAX - self.shape.nodes);
         self.shape.nodes += count;
         self.shape.newcomers += count;
-        (self.shape.successors, self.shape.survivor) = (count, survivor);
+        self.shape.successors = count;
+        self.shape.survivor = survivor;
         self.shape.goes_on_at = goes_on_at;
     }
 
@@ -151,7 +152,8 @@ impl<'a> Plan<'a> {
         let ends = begins + FOUNDING;
         self.need_calm(begins - 1000, ends + FOUNDING);
         // A node that restarts with another version is absent for a moment, too.
-        (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        self.shape.upgrade_at = 0;
+        self.shape.downgrade_at = 0;
         if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
             self.stall_founder(begins);
         }
@@ -172,7 +174,8 @@ impl<'a> Plan<'a> {
         self.need_all_nodes();
         let begins = self.stream.between(ALL_ARE_THERE, 18_000);
         self.need_calm(begins - ALL_VOTE_WITHIN, u64::MAX);
-        (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        self.shape.upgrade_at = 0;
+        self.shape.downgrade_at = 0;
         self.shape.rest = None;
         self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
         self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: 1 });

@@ -64,7 +64,9 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
     while kinds.len() > 3 {
         kinds.remove(below(plan.stream, kinds.len()));
     }
-    kinds.into_iter().for_each(|kind| plan.maintain(kind));
+    for kind in kinds {
+        plan.maintain(kind);
+    }
 }
 
 impl Plan<'_> {
@@ -72,7 +74,8 @@ impl Plan<'_> {
     fn maintain(&mut self, kind: FaultKind) {
         self.need_founders(if kind == FaultKind::ScaleDown { 4 } else { 3 });
         self.need_all_nodes();
-        (self.shape.replace_after, self.shape.downgrade_at) = (0, 0);
+        self.shape.replace_after = 0;
+        self.shape.downgrade_at = 0;
         self.shape.renews_certificates = false;
         let node = self.stream.between(1, self.shape.nodes + 1);
         match kind {
@@ -119,7 +122,8 @@ impl Plan<'_> {
     fn decay(&mut self) {
         self.need_partitions();
         let shape = &mut *self.shape;
-        (shape.store, shape.rest) = (Store::Segments, None);
+        shape.store = Store::Segments;
+        shape.rest = None;
         shape.record_bytes_max = 3000;
         let (answer_bytes, unwritten_bytes) = (1_000_000, 1_000_000);
         shape.record_limits =
@@ -135,8 +139,11 @@ impl Plan<'_> {
         let begins = self.stream.between(3000, 5000);
         self.need_calm(begins, u64::MAX);
         let shape = &mut *self.shape;
-        (shape.store, shape.rest, shape.record_limits) = (Store::Segments, None, None);
-        (shape.record_bytes_max, shape.upgrade_at) = (3000, 0);
+        shape.store = Store::Segments;
+        shape.rest = None;
+        shape.record_limits = None;
+        shape.record_bytes_max = 3000;
+        shape.upgrade_at = 0;
         for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
         {
             *time += 4000;
@@ -152,7 +159,8 @@ impl Plan<'_> {
             self.shape.program = Program::Ledger;
         }
         // A node cannot continue from an image whose state cannot be decoded.
-        (self.shape.snapshot_entries, self.shape.records_flights) = (30, false);
+        self.shape.snapshot_entries = 30;
+        self.shape.records_flights = false;
         let begins = self.stream.between(1500, 3500);
         let ends = begins + self.stream.between(1500, 3500);
         self.add(begins, ends, Fault::UnreadableState);
@@ -161,8 +169,10 @@ impl Plan<'_> {
     /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
     fn divergence(&mut self, node: u64) {
         let shape = &mut *self.shape;
-        (shape.program, shape.upgrade_at) = (Program::Ledger, 0);
-        (shape.retained_entries, shape.retained_bytes) = (100, 0);
+        shape.program = Program::Ledger;
+        shape.upgrade_at = 0;
+        shape.retained_entries = 100;
+        shape.retained_bytes = 0;
         let (begins, ends) = (shape.faults_until - 4500, shape.faults_until - 1);
         self.need_calm(0, ends);
         self.add(begins, ends, Fault::Divergence { node });

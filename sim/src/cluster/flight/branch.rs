@@ -119,11 +119,14 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
     let rest = flight.steps[number..].iter().filter_map(by_others).collect();
     let mut world = World { node: player.into_node(), stage, disk, rest, now };
     let ran = caught(|| {
-        said.into_iter().for_each(|output| world.act(&output));
+        if let Some(output) = said {
+            world.act(&output);
+        }
         world.run(ends.min(now + SPAN_MAX) + turn.then)
     });
     branched.broken = ran.and_then(|result| result).err();
-    (branched.standings[0], branched.unread) = (world.node.standing(), world.disk.unread);
+    branched.standings[0] = world.node.standing();
+    branched.unread = world.disk.unread;
     Ok(branched)
 }
 
@@ -150,7 +153,7 @@ fn follow(
         disk.asked(stage.now, output, || built_after(flight, number));
     }
     if let Step::Input(_, input) = &flight.steps[number] {
-        disk.told(input);
+        disk.note_input(input);
     }
 }
 
@@ -226,7 +229,7 @@ impl Disk {
     }
 
     /// Removes a pending result that the recording has already delivered.
-    fn told(&mut self, input: &Input) {
+    fn note_input(&mut self, input: &Input) {
         self.due.retain(|(_, due)| match (due, input) {
             (Input::Written(due), Input::Written(id)) => due != id,
             (Input::Read { id: due, .. }, Input::Read { id, .. }) => due != id,
@@ -282,7 +285,7 @@ impl World<'_> {
 
     fn tell(&mut self, input: Option<Input>) {
         let Some(input) = input else { return };
-        self.stage.tells(self.now, &input);
+        self.stage.note_input(self.now, &input);
         self.node.handle(self.now, input);
     }
 

@@ -152,13 +152,13 @@ impl<'a> ReplayTrace<'a> {
     /// Records the input of a step before it is replayed.
     fn before(&mut self, step: &Step) {
         match step {
-            Step::Input(now, input) => self.tells(*now, input),
+            Step::Input(now, input) => self.note_input(*now, input),
             Step::Timeout(now) => self.fires(*now),
             Step::Output(_) | Step::Settled | Step::Said(_) => {}
         }
     }
 
-    fn tells(&mut self, now: Instant, input: &Input) {
+    fn note_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
         let (at, node) = (self.at(), self.node.value());
         if let Input::Message { from, message } = input {

@@ -110,7 +110,9 @@ mod tests {
         let all = meetings.missing().len();
         for marks in [[Mark::LeaseRenewed, Mark::Joined], [Mark::Joined, Mark::Moving]] {
             let mut report = Report::default();
-            marks.into_iter().for_each(|mark| report.marks.note(mark));
+            for mark in marks {
+                report.marks.note(mark);
+            }
             meetings.add(&report);
         }
         assert_eq!(meetings.missing().len(), all - 2);

@@ -48,7 +48,8 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
     let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &WITHOUT.into());
     let shape = &mut scenario.shape;
     // A release has no knobs, and the world cannot see it shut down gracefully.
-    (shape.program, shape.knobs) = (Program::Map, BTreeMap::new());
+    shape.program = Program::Map;
+    shape.knobs = BTreeMap::new();
     let has_maintenance = scenario.faults.iter().any(|window| window.fault.kind() >= FaultKind::Decay);
     let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
     (shape.upgrade_at > 0 && is_possible).then_some(scenario)
@@ -79,7 +80,8 @@ impl Release {
     pub(crate) fn start(
         &self,
         config: Config,
-        (seed, now): (u64, Instant),
+        seed: u64,
+        now: Instant,
         files: Files,
         segment_bytes: u64,
     ) -> Result<(ReleasedNode, Turn), Refusal> {
@@ -120,8 +122,10 @@ impl Turn {
         self.executed.append(&mut next.executed);
         self.ended.append(&mut next.ended);
         let Turn { outputs, results, executed, ended, .. } = core::mem::replace(self, next);
-        (self.outputs, self.results) = (outputs, results);
-        (self.executed, self.ended) = (executed, ended);
+        self.outputs = outputs;
+        self.results = results;
+        self.executed = executed;
+        self.ended = ended;
     }
 }
 

@@ -387,17 +387,22 @@ impl Shape {
     /// entries. `variant` decides which, as [`Kind::of`] returns it.
     pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
         let is_formed_by = |shape: &mut Shape, founders: u64| {
-            (shape.nodes, shape.newcomers) = (founders, 0);
-            (shape.upgrade_at, shape.downgrade_at, shape.replace_after) = (0, 0, 0);
+            shape.nodes = founders;
+            shape.newcomers = 0;
+            shape.upgrade_at = 0;
+            shape.downgrade_at = 0;
+            shape.replace_after = 0;
             shape.store = Store::Batches;
             shape.proposals_max = 1000;
-            (shape.append_bytes_max, shape.appends_in_flight_max) = (512 * 1024, 128);
+            shape.append_bytes_max = 512 * 1024;
+            shape.appends_in_flight_max = 128;
         };
         match variant * 3 / VARIANTS {
             0 => {
                 is_formed_by(self, stream.between(20, 31));
                 // The defaults of production: within a short range, dozens of voters split their votes again and again.
-                (self.election_min, self.election_max) = (500, 1000);
+                self.election_min = 500;
+                self.election_max = 1000;
             }
             1 => {
                 is_formed_by(self, *pick(stream, &[3, 5]));
@@ -418,12 +423,14 @@ impl Shape {
     pub fn enable_everything(&mut self, stream: &mut Stream) {
         self.nodes = self.nodes.clamp(4, 6);
         self.newcomers = self.newcomers.min(1);
-        (self.append_bytes_max, self.appends_in_flight_max) = (512 * 1024, 128);
+        self.append_bytes_max = 512 * 1024;
+        self.appends_in_flight_max = 128;
         self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
         self.snapshot_entries = *pick(stream, &[30, 300]);
         self.gossip_period = self.gossip_period.max(200);
         self.beat_interval = self.beat_interval.max(100);
-        (self.coordinators, self.group_members) = (6, 2);
+        self.coordinators = 6;
+        self.group_members = 2;
     }
 
     /// Adds the clients of the [coordination workload](crate::cluster::workload::coordination) and a

@@ -46,10 +46,17 @@ impl Shrink for Scenario {
         |scenario| changed(scenario, |shape| shape.group_members = 0),
         |scenario| changed(scenario, |shape| shape.clients = shape.clients.max(2) - 1),
         without_a_node,
-        |scenario| changed(scenario, |shape| (shape.link_kbits, shape.stall_micros) = (0, 0)),
         |scenario| {
             changed(scenario, |shape| {
-                (shape.rest, shape.tidies, shape.records_flights) = (None, false, false)
+                shape.link_kbits = 0;
+                shape.stall_micros = 0;
+            })
+        },
+        |scenario| {
+            changed(scenario, |shape| {
+                shape.rest = None;
+                shape.tidies = false;
+                shape.records_flights = false;
             })
         },
         |scenario| {

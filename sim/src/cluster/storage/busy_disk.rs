@@ -94,7 +94,9 @@ impl<C: Contents> BusyDisk<C> {
         self.ended += 1;
         let recent = core::mem::take(&mut self.recent);
         let (done, never) = recent.split_at(after.min(recent.len()));
-        done.iter().for_each(|command| self.settled.apply(command));
+        for command in done.iter() {
+            self.settled.apply(command);
+        }
         let mut loss = Loss::default();
         if cut == Cut::Killed {
             if let Some(command) = never.first() {
@@ -115,7 +117,8 @@ impl<C: Contents> BusyDisk<C> {
     /// Replaces the contents of the disk.
     pub fn replace(&mut self, contents: C) {
         self.recent.clear();
-        (self.settled, self.now) = (contents.clone(), contents);
+        self.settled = contents.clone();
+        self.now = contents;
     }
 
     /// Changes the contents directly, unseen by any process.
@@ -199,7 +202,8 @@ impl Fault {
         match self {
             // All nodes of a cluster use the same kind of file system.
             Fault::FailedSync { .. } => {
-                (disk.fails_next_sync, disk.drops_pages) = (is_on, seed.is_multiple_of(2))
+                disk.fails_next_sync = is_on;
+                disk.drops_pages = seed.is_multiple_of(2);
             }
             Fault::FullDisk { .. } => disk.is_full = is_on,
             Fault::ReadErrors { .. } => disk.is_unreadable = is_on,

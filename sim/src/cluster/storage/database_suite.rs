@@ -212,7 +212,9 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
             !next.is_empty() && all[copied.len()..].starts_with(&next),
             "`rows` must continue after the given key"
         );
-        next.iter().for_each(|(key, value)| copy.insert(key, value).expect(SOUND));
+        for (key, value) in next.iter() {
+            copy.insert(key, value).expect(SOUND);
+        }
         copy.commit(&[], true).expect(SOUND);
         drop(copy);
         copy = R::open(medium.attach()).expect(SOUND);

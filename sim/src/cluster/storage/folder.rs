@@ -208,7 +208,9 @@ impl SimFolder {
     pub(crate) fn garble(&self, name: &str, at: usize) {
         lock(&self.disk).change(|files| {
             if let Some(file) = files.seen.get(name).copied() {
-                (at..at + 3).for_each(|place| files.file(file).flip(place, 0xff));
+                for place in at..at + 3 {
+                    files.file(file).flip(place, 0xff);
+                }
             }
         });
     }
@@ -372,7 +374,9 @@ impl Contents for Files {
                 self.unsynced.push(change.clone());
             }
             FileOperation::SyncNames => {
-                self.unsynced.drain(..).for_each(|change| rename(&mut self.disk, &change));
+                for change in self.unsynced.drain(..) {
+                    rename(&mut self.disk, &change);
+                }
                 let seen = &self.seen;
                 self.files.retain(|file, _| seen.values().any(|named| named == file));
             }
@@ -404,7 +408,9 @@ impl Contents for Files {
     }
 
     fn evict(&mut self) {
-        self.files.values_mut().for_each(CachedFile::evict);
+        for cached_file in self.files.values_mut() {
+            cached_file.evict();
+        }
     }
 
     fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
@@ -414,7 +420,9 @@ impl Contents for Files {
             return Loss::default();
         }
         let kept = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
-        self.unsynced[..kept].iter().for_each(|change| rename(&mut self.disk, change));
+        for change in self.unsynced[..kept].iter() {
+            rename(&mut self.disk, change);
+        }
         self.unsynced.clear();
         let mut loss = Loss::default();
         for file in self.files.values_mut() {

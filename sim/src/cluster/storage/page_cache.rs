@@ -106,7 +106,9 @@ impl CachedFile {
         if self.stale.is_empty() {
             self.disk = self.seen.clone();
         } else {
-            dirty.iter().for_each(|change| apply(&mut self.disk, change));
+            for change in dirty.iter() {
+                apply(&mut self.disk, change);
+            }
         }
     }
 
@@ -116,7 +118,8 @@ impl CachedFile {
     pub fn fail_sync(&mut self, drops_pages: bool) {
         let lost = core::mem::take(&mut self.dirty);
         if drops_pages {
-            (self.seen, self.stale) = (self.disk.clone(), BTreeSet::new());
+            self.seen = self.disk.clone();
+            self.stale = BTreeSet::new();
             return;
         }
         for change in lost {
@@ -134,7 +137,9 @@ impl CachedFile {
             return;
         }
         self.seen = self.disk.clone();
-        self.dirty.iter().for_each(|change| apply(&mut self.seen, change));
+        for change in &self.dirty {
+            apply(&mut self.seen, change);
+        }
         self.stale.clear();
     }
 
@@ -165,7 +170,8 @@ impl CachedFile {
                 }
             }
         }
-        (self.seen, self.stale) = (self.disk.clone(), BTreeSet::new());
+        self.seen = self.disk.clone();
+        self.stale = BTreeSet::new();
         loss
     }
 

@@ -72,7 +72,9 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
     for (partition, log) in listed.iter() {
         let found = resumed.logs.get_mut(partition).expect("it has a summary");
         assert!(Log::batches(found).next().is_none(), "a start lists each batch");
-        log.batches().for_each(|batch| found.place(batch.with(())));
+        for batch in log.batches() {
+            found.place(batch.with(()));
+        }
     }
     resumed
 }

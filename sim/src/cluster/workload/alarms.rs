@@ -38,7 +38,8 @@ impl Alarms {
     pub(super) fn ring(&mut self, context: &Context) {
         let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
         self.has_rung_early |= !is_due(self);
-        (self.latest, self.overtaken.0) = (context.time, 0);
+        self.latest = context.time;
+        self.overtaken.0 = 0;
         for _ in 0..AT_ONCE {
             if is_due(self) {
                 self.pending.pop_first();

@@ -20,8 +20,8 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
-use super::admin::FIRST_TOPIC;
 use super::formats::{GROUP, PREFIX};
+use super::names::FIRST_TOPIC;
 use super::records::{open_manager, report_records};
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
 use crate::cluster::checkers::{Delivery, Processed};
@@ -124,7 +124,9 @@ impl Plan {
         let (database, actor) = (self.database.clone(), actor.clone());
         options.with_positions(move |number, token| {
             let stored = database.update(number, token, None);
-            stored.iter().flatten().for_each(|_| actor.reach(Mark::PositionSupplied));
+            for _ in stored.iter().flatten() {
+                actor.reach(Mark::PositionSupplied);
+            }
             core::future::ready(stored)
         })
     }
@@ -163,7 +165,9 @@ impl Plan {
                 self.administer(actor, client, &manager).await;
             }
         }
-        last.iter().for_each(|(_, position)| member.finish_before(position.offset()));
+        if let Some((_, position)) = &last {
+            member.finish_before(position.offset());
+        }
         if member.close().await.is_ok() {
             actor.reach(Mark::GroupLeft);
         }

@@ -25,6 +25,7 @@ pub mod group;
 pub mod history;
 pub mod ledger;
 mod marks;
+pub(crate) mod names;
 mod operator;
 mod procedures;
 pub(crate) mod programs;

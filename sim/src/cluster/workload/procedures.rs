@@ -219,7 +219,8 @@ impl Operator {
     async fn misuse(&self, mut token: JoinToken) {
         let mut why = "used up";
         if self.actor.one_in(3) {
-            (token, why) = (self.create_token().await, "revoked");
+            token = self.create_token().await;
+            why = "revoked";
             let id = token.id();
             self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
                 .await;
@@ -227,7 +228,8 @@ impl Operator {
         } else if self.actor.one_in(2)
             && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
         {
-            (token, why) = (brief, "expired");
+            token = brief;
+            why = "expired";
             // Cluster time stands still without a leader, but a session ends only after its lifetime in cluster time.
             let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
             sleep(BRIEF_LIFETIME * 3 / 2).await;

@@ -220,7 +220,8 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 (1, Some(position)) => {
                     let offset = Offset::new(actor.below(position.offset().value() + 1));
                     reading.consumer.seek(StartAt::Offset(offset));
-                    (reading.due, reading.sought_in) = (Some(offset), Some(position.partition()));
+                    reading.due = Some(offset);
+                    reading.sought_in = Some(position.partition());
                 }
                 (2, _) => {
                     if reading.consumer.offsets().await.is_ok() {

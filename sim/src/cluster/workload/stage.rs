@@ -396,7 +396,8 @@ impl Actor {
     /// Records what the operator is waiting for; `None` when all procedures are done.
     pub(crate) fn awaits(&self, what: Option<String>) {
         let mut state = lock(&self.stage.0.state);
-        (state.operator, state.has_operator_begun) = (what, true);
+        state.operator = what;
+        state.has_operator_begun = true;
     }
 
     /// Checks whether an operator has begun a procedure.

@@ -21,25 +21,11 @@ use rivven_cluster::state_machine::StateMachine as _;
 
 use super::app::Application;
 use super::ledger::LEDGER;
+use super::names::{KEYS, PROGRAMS};
 use super::stage::{Actor, Phase};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
-
-/// Name of the client of the other programs, which is restricted to all that they need.
-pub(crate) const PROGRAMS: &str = "programs";
-/// A name that stands for every topic.
-pub(crate) const TOPIC: &str = "topic";
-/// The keys that tenants use, each with the resource to which it belongs.
-pub(crate) const KEYS: [(&str, Resource, &str); 7] = [
-    ("t/a/0", Resource::Key, "t/a/0"),
-    ("t/a/1", Resource::Key, "t/a/1"),
-    ("t/b/0", Resource::Key, "t/b/0"),
-    ("rivven/barrier/4/t/a//0", Resource::Lock, "t/a/"),
-    ("rivven/barrier/4/t/b//0", Resource::Lock, "t/b/"),
-    ("rivven/position/t%2Fa%2F/x/0", Resource::Group, "t/a/"),
-    ("rivven/position/t%2Fb%2F/x/0", Resource::Group, "t/b/"),
-];
 
 fn holder(name: &str, certificate: u64) -> Holder {
     Holder { principal: name.parse().expect("a valid name"), certificate }

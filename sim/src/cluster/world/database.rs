@@ -89,7 +89,8 @@ impl NodeDisk {
     pub(super) fn restore_as(
         &mut self,
         binary: (&impl Application, u16),
-        (owner, copy): (&Owner, &Copy),
+        owner: &Owner,
+        copy: &Copy,
         wall: WallSeconds,
     ) -> Result<Held, BackupError> {
         self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))

@@ -25,8 +25,11 @@ impl Decay {
     /// Aims at the payload of a batch, or with `is_hole` at what precedes it. The last segment is spared, because damage to the
     /// last write looks like a crash.
     pub(super) fn aim(
-        (folder, listing, owner): (&SimFolder, &Listing, &Owner),
-        (partition, batch): (PartitionId, &Batch),
+        folder: &SimFolder,
+        listing: &Listing,
+        owner: &Owner,
+        partition: PartitionId,
+        batch: &Batch,
         is_hole: bool,
     ) -> Option<Decay> {
         let (segment, start) = folder.locate(&batch.records, 1)?;
@@ -60,7 +63,9 @@ impl Decay {
 /// They may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
 pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner: &Owner) {
     if !listing.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
-        listing.holes.drain(..).for_each(|(segment, at)| folder.garble(&segment, at));
+        for (segment, at) in listing.holes.drain(..) {
+            folder.garble(&segment, at);
+        }
     }
 }
 

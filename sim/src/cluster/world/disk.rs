@@ -311,17 +311,23 @@ impl NodeDisk {
 
     /// Completes that task.
     pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
-        self.stored().into_iter().for_each(|disk| disk.end_upkeep(owner, task, result));
+        if let Some(disk) = self.stored() {
+            disk.end_upkeep(owner, task, result);
+        }
     }
 
     /// Completes the write in progress and closes the store in order, as the driver does when it ends.
     pub(super) fn close(&mut self) {
-        self.stored().into_iter().for_each(Stored::close);
+        if let Some(stored) = self.stored() {
+            stored.close();
+        }
     }
 
     /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
     pub(super) fn limit(&mut self, room: Option<u64>) {
-        self.stored().and_then(|disk| disk.folder()).into_iter().for_each(|folder| folder.limit(room));
+        if let Some(folder) = self.stored().and_then(|disk| disk.folder()) {
+            folder.limit(room);
+        }
     }
 
     /// Checks whether that limit has refused a write since the store was opened.
@@ -426,7 +432,9 @@ impl BatchDisk {
 
     fn keep(&mut self, batch: &WriteBatch) {
         self.durable.apply(batch);
-        batch.logs.iter().for_each(|change| self.records.apply(change));
+        for change in &batch.logs {
+            self.records.apply(change);
+        }
     }
 
     fn cut(&mut self, random: &mut Stream) -> InterruptedWrite {

@@ -43,12 +43,15 @@ impl Listing {
         if has_forgotten(durable) {
             self.is_sound();
         }
-        (self.logs, self.last) = (durable.logs.map(|()| ()), Vec::new());
+        self.logs = durable.logs.map(|()| ());
+        self.last = Vec::new();
     }
 
     /// Records that the store begins to write a batch.
     pub(super) fn begin(&mut self, batch: &WriteBatch) {
-        self.last.drain(..).for_each(|change| self.logs.note(&change));
+        for change in self.last.drain(..) {
+            self.logs.note(&change);
+        }
         self.last.clone_from(&batch.logs);
         let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
         self.truncated.extend(truncations.map(|change| change.partition));
@@ -68,7 +71,9 @@ impl Listing {
 
     fn latest(&self) -> Logs<()> {
         let mut logs = self.logs.clone();
-        self.last.iter().for_each(|change| logs.note(change));
+        for change in &self.last {
+            logs.note(change);
+        }
         logs
     }
 
@@ -123,7 +128,9 @@ impl Listing {
     pub(super) fn complete(&self, resumed: Durable) -> Durable {
         let mut logs = self.logs.clone();
         if !has_extents(&resumed, &logs) {
-            self.last.iter().for_each(|change| logs.note(change));
+            for change in &self.last {
+                logs.note(change);
+            }
         }
         with_listed(resumed, &logs)
     }

@@ -68,7 +68,8 @@ impl Phases {
             return;
         }
         if core::mem::take(&mut self.awaits_operator) {
-            (shape.faults_until, shape.quorum_until) = (now, now);
+            shape.faults_until = now;
+            shape.quorum_until = now;
         }
         let has_minority = now < shape.quorum_until;
         let since = if has_minority { shape.faults_until } else { shape.quorum_until };

@@ -193,10 +193,9 @@ impl<M: Medium> Stored for StoredDisk<M> {
     }
 
     fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
-        self.medium
-            .folder()
-            .into_iter()
-            .for_each(|folder| close_fatal_holes(folder, &mut self.listing, owner));
+        if let Some(folder) = self.medium.folder() {
+            close_fatal_holes(folder, &mut self.listing, owner);
+        }
         let disk_faults = self.medium.disk_faults();
         let is_troubled = disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync;
         let opened = match self.medium.open(owner, &self.listing) {
@@ -212,12 +211,14 @@ impl<M: Medium> Stored for StoredDisk<M> {
             durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
         }
         self.listing.opened(&durable);
-        (self.store, self.failure) = (Some(store), None);
+        self.store = Some(store);
+        self.failure = None;
         Ok(durable)
     }
 
     fn set_aside(&mut self) -> Result<(), StorageError> {
-        (self.store, self.is_set_aside) = (None, true);
+        self.store = None;
+        self.is_set_aside = true;
         self.medium.set_aside()?;
         self.medium.settle();
         Ok(())
@@ -271,14 +272,15 @@ impl<M: Medium> Stored for StoredDisk<M> {
         let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
         folder.settle();
         if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
-            batches.iter().for_each(|batch| self.listing.repaired((*partition, batch.first)));
+            for batch in batches.iter() {
+                self.listing.repaired((*partition, batch.first));
+            }
         }
         if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && self.failure.is_none() {
             let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
-            verified
-                .and_then(|mut store| store.recover())
-                .iter()
-                .for_each(|found| self.listing.verified(found));
+            if let Ok(found) = verified.and_then(|mut store| store.recover()) {
+                self.listing.verified(&found);
+            }
         }
     }
 
@@ -303,7 +305,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
         is_hole: bool,
     ) -> Option<Decay> {
         let batches = self.read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
-        Decay::aim((self.medium.folder()?, &self.listing, owner), (partition, batches.first()?), is_hole)
+        Decay::aim(self.medium.folder()?, &self.listing, owner, partition, batches.first()?, is_hole)
     }
 
     fn decay(&mut self, decay: Decay) {

@@ -101,7 +101,7 @@ impl World {
             Event::Input(input) => member.group.handle(now, input),
             Event::Read(number, token) => {
                 if let Some((_, reader)) = member.readers.get_mut(&number).filter(|(own, _)| *own == token) {
-                    self.read(session, (number, token), reader);
+                    self.read(session, number, token, reader);
                 }
             }
             Event::Worked(records) => self.finish(member, records),
@@ -149,7 +149,9 @@ impl World {
                 }
                 GroupOutput::Ended(result) => {
                     assert!(result.is_ok() || self.has_failures, "a member has ended with {result:?}");
-                    result.iter().for_each(|()| self.mark(Mark::Left));
+                    if let Ok(()) = &result {
+                        self.mark(Mark::Left);
+                    }
                     return false;
                 }
             }
@@ -195,7 +197,7 @@ impl World {
         member.group.handle(self.instant(), GroupInput::Finished);
     }
 
-    fn read(&mut self, session: LogIndex, (number, token): (u32, LogIndex), reader: &mut Reader) {
+    fn read(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
         let (id, partition) = (PartitionId { topic: self.topic, number }, self.partitions.get(&number));
         let request = reader.request(1000, Duration::ZERO);
         let step =

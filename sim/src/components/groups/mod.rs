@@ -147,7 +147,9 @@ impl World {
             let next = self.now + self.random.between(1, 30);
             self.run_until(next);
         }
-        self.partitions.values_mut().for_each(|partition| partition.known_end = None);
+        for partition in self.partitions.values_mut() {
+            partition.known_end = None;
+        }
         self.join();
         self.run_until(END);
         for (number, partition) in &self.partitions {
@@ -193,7 +195,9 @@ impl World {
                 self.partitions = (0..=number).map(|number| (number, Partition::default())).collect();
             }
             (190..192, _) => {
-                partition.values().iter().for_each(|value| _ = self.done.remove(value));
+                for value in partition.values().iter() {
+                    self.done.remove(value);
+                }
                 let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
                 self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
             }

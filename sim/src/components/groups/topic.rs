@@ -53,7 +53,8 @@ impl Partition {
     }
 
     pub(super) fn trim(&mut self, random: &mut Stream) {
-        (self.start, self.known_end) = (self.any_boundary(random), None);
+        self.start = self.any_boundary(random);
+        self.known_end = None;
         self.other.clear();
     }
 

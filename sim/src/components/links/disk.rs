@@ -54,7 +54,9 @@ impl Disk for MemoryDisk {
         {
             let (durable, logs) = &mut *lock(&self.medium.0);
             durable.apply(&batch);
-            batch.logs.iter().for_each(|change| logs.apply(change));
+            for change in &batch.logs {
+                logs.apply(change);
+            }
         }
         self.complete(Completion::Written(batch.id, Ok(())));
     }

@@ -109,7 +109,9 @@ impl AsyncUdpSocket for Socket {
             state.datagrams += 1;
             let is_first = mailbox.arriving.first_key_value().is_none_or(|((first, _), _)| due < *first);
             mailbox.arriving.insert((due, state.datagrams), (self.address, transmit.contents.to_vec()));
-            mailbox.waker.take_if(|_| is_first).into_iter().for_each(Waker::wake);
+            if let Some(waker) = mailbox.waker.take_if(|_| is_first) {
+                waker.wake();
+            }
         }
         Ok(())
     }

@@ -98,7 +98,9 @@ fn flood(world: &mut World) {
 fn constant_reads(world: &mut World) {
     let [leader, follower, _] = world.roles();
     world.host(follower).is_cut_off = true;
-    (0..4).for_each(|key| world.write(leader, key, 10));
+    for key in 0..4 {
+        world.write(leader, key, 10);
+    }
     let (back_at, written) = (world.now + SECOND / 10, world.applied(leader));
     while world.applied(follower) < written {
         assert!(world.now < back_at + SECOND, "reads keep a follower from its log");
@@ -119,7 +121,9 @@ fn quiet_commit(world: &mut World) {
             world.reaches(two_round_trips, |world| world.applied(follower) >= written),
             "a follower learns of a commit late"
         );
-        (0..2).for_each(|_| world.write(leader, key, 10));
+        for _ in 0..2 {
+            world.write(leader, key, 10);
+        }
         assert!(
             world.is_served(follower, get(), two_round_trips),
             "a read after a write takes long at a follower"
@@ -168,7 +172,9 @@ fn pause(world: &mut World) {
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.roles();
     world.host(follower).is_cut_off = true;
-    (0..world.random.between(16, 30)).for_each(|key| world.write(leader, key, 512 * 1024));
+    for key in 0..world.random.between(16, 30) {
+        world.write(leader, key, 512 * 1024);
+    }
     world.pass(SECOND * 2);
     world.ask(leader, Request::snapshot());
     world.pass(SECOND);
@@ -213,6 +219,8 @@ mod tests {
 
     #[test]
     fn invariants_hold_under_every_disturbance() {
-        (1..=14).for_each(|seed| assert_eq!(Load.play(seed, false).violation, None, "seed {seed}"));
+        for seed in 1..=14 {
+            assert_eq!(Load.play(seed, false).violation, None, "seed {seed}");
+        }
     }
 }

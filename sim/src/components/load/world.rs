@@ -77,7 +77,9 @@ impl World {
             links,
             request,
         };
-        ids().for_each(|id| world.restart(id));
+        for id in ids() {
+            world.restart(id);
+        }
         world.pass(Duration::from_secs(8));
         world
     }
@@ -97,7 +99,9 @@ impl World {
         .expect("a sound disk");
         let inbox =
             peers().map(|node| Input::Link { name: name(node), state: LinkState::Up { node } }).collect();
-        self.hosts.values_mut().for_each(|peer| peer.inbox.push_back(Input::Unreachable(id)));
+        for peer in self.hosts.values_mut() {
+            peer.inbox.push_back(Input::Unreachable(id));
+        }
         self.hosts
             .insert(id, Host { node, durable, inbox, busy_until: self.now, is_cut_off: false, process });
     }
@@ -163,7 +167,9 @@ impl World {
         took += effort::UNIT * saturating_u32(effort::take());
         assert!(took <= STEP_MAX, "one step of node {id} takes {took:?}");
         host.busy_until = now + took;
-        outputs.into_iter().for_each(|output| self.carry_out(id, now + took, output));
+        for output in outputs {
+            self.carry_out(id, now + took, output);
+        }
     }
 
     fn carry_out(&mut self, id: NodeId, now: Instant, output: Output) {

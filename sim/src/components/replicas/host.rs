@@ -158,8 +158,11 @@ impl Host {
 
     /// Deletes the log, in memory and on the disk.
     pub(super) fn forget(&mut self) {
-        (self.log, self.synced) = (Log::default(), Log::default());
-        (self.syncing, self.is_dirty, self.checkpoint) = (None, false, 0);
+        self.log = Log::default();
+        self.synced = Log::default();
+        self.syncing = None;
+        self.is_dirty = false;
+        self.checkpoint = 0;
     }
 
     pub(super) fn stats(&self) -> Stats {

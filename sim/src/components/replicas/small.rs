@@ -149,7 +149,9 @@ impl SmallWorld for Small {
             let others = record.in_sync.iter().filter(|node| record.leader != Some(**node));
             events.extend(others.map(|node| Event::Elect(*node)));
         }
-        (0..self.world.hosts.len()).for_each(|host| self.of_host(host, &mut events));
+        for host in 0..self.world.hosts.len() {
+            self.of_host(host, &mut events);
+        }
         for packet in self.world.wire.iter().map(Shared::fingerprint) {
             events.push(Event::Deliver(packet));
             if self.left.repeats > 0 {
@@ -229,7 +231,9 @@ impl SmallWorld for Small {
         wire.sort_unstable();
         (wire, &world.committed, &world.leaders).hash(&mut state);
         let asked = world.asked.iter().map(|(request, asked)| (request, asked.host, &asked.values));
-        asked.for_each(|asked| asked.hash(&mut state));
+        for asked in asked {
+            asked.hash(&mut state);
+        }
         state.finish()
     }
 }

@@ -192,7 +192,8 @@ impl World {
         let Some(replica) = &mut node.replica else { return };
         match node.syncing.take() {
             Some((mark, log, committed)) => {
-                (node.synced, node.checkpoint) = (log, committed);
+                node.synced = log;
+                node.checkpoint = committed;
                 replica.written(mark);
                 let (node, end) = (node.node, node.synced.end());
                 self.narrate(|| format!("  node {node} has synced up to {end}"));

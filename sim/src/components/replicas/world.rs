@@ -171,7 +171,9 @@ impl World {
         let Ok(Outcome::Created(topic)) = created else { panic!("no topic: {created:?}") };
         world.partition.topic = topic;
         world.note_view();
-        (0..world.hosts.len()).for_each(|host| world.observe(host, 0));
+        for host in 0..world.hosts.len() {
+            world.observe(host, 0);
+        }
         world
     }
 
@@ -339,10 +341,14 @@ impl World {
     pub(super) fn crash_keeping(&mut self, host: usize, keeps_more: bool) {
         let node = &mut *self.hosts[host];
         if let Some((_, log, committed)) = node.syncing.take().filter(|_| keeps_more) {
-            (node.synced, node.checkpoint) = (log, committed);
+            node.synced = log;
+            node.checkpoint = committed;
         }
         node.log = node.synced.clone();
-        (node.is_up, node.session, node.replica, node.is_dirty) = (false, None, None, false);
+        node.is_up = false;
+        node.session = None;
+        node.replica = None;
+        node.is_dirty = false;
         self.asked.retain(|_, asked| asked.host != host);
         self.marks.add(Mark::Crashed, 1);
         self.narrate(|| format!("  node {} crashes", self.hosts[host].node));

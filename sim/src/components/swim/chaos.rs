@@ -146,7 +146,8 @@ fn double(seed: u64, trace: &mut u64) -> Option<String> {
     let loss_ppm = if draws.chance(1, 2) { draws.below(100_000) } else { 0 };
     let setting = Setting::new(to_usize(members), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
-    (world.is_checked, world.keeps) = (true, is_conflict);
+    world.is_checked = true;
+    world.keeps = is_conflict;
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
     let original = to_usize(draws.below(members));
     if draws.chance(1, 2) {
@@ -189,13 +190,17 @@ fn part(seed: u64, trace: &mut u64) -> Option<String> {
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
-    (0..members / 2).for_each(|slot| world.set_side(slot, 1));
+    for slot in 0..members / 2 {
+        world.set_side(slot, 1);
+    }
     if is_long {
         world.run_for(Duration::from_millis(draws.between(70_000, 100_000)));
     }
     world.keeps = is_death;
     world.run_for(Duration::from_millis(draws.between(4000, 34_000)));
-    (0..members / 2).for_each(|slot| world.set_side(slot, 0));
+    for slot in 0..members / 2 {
+        world.set_side(slot, 0);
+    }
     let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, |world| {
         is_whole(world)
             && world.running().all(|(_, swim)| swim.members().all(|seen| seen.state == State::Alive))
@@ -215,8 +220,16 @@ fn happen(world: &mut World, draws: &mut Stream) {
         0 if member >= 3 => world.crash(member),
         1 | 2 if !is_up => world.restart(member),
         3 => world.pause(member, Duration::from_millis(draws.between(100, 20_000))),
-        4 => (0..slots).for_each(|other| world.set_side(other, u8::from(draws.chance(1, 3)))),
-        5 | 6 => (0..slots).for_each(|other| world.set_side(other, 0)),
+        4 => {
+            for other in 0..slots {
+                world.set_side(other, u8::from(draws.chance(1, 3)));
+            }
+        }
+        5 | 6 => {
+            for other in 0..slots {
+                world.set_side(other, 0);
+            }
+        }
         7 if slots < 16 => {
             world.join();
         }
@@ -246,7 +259,9 @@ fn happen(world: &mut World, draws: &mut Stream) {
 fn make_peace(world: &mut World) {
     world.set_loss_ppm(0);
     world.forges_ppm = 0;
-    (0..world.slots()).for_each(|slot| world.set_side(slot, 0));
+    for slot in 0..world.slots() {
+        world.set_side(slot, 0);
+    }
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slots() {
         let is_over = world.swim(slot).is_some_and(|swim| {

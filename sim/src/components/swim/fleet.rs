@@ -69,9 +69,12 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     let loss_ppm = draws.below(2) * draws.below(50_000);
     let mut world =
         World::new(Setting { loss_ppm, zones: between(&mut draws, 1, 3), ..Setting::new(members, seed) });
-    (world.is_checked, world.keeps) = (true, is_death);
+    world.is_checked = true;
+    world.keeps = is_death;
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
-    (survivors..members).for_each(|slot| world.crash(slot));
+    for slot in survivors..members {
+        world.crash(slot);
+    }
     let limit = mass_failure_limit(members);
     let took =
         world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
@@ -96,7 +99,9 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
     let longest = suspicion_longest(members);
     let lasts = longest * u32::try_from(draws.between(10, 90)).expect("a percentage") / 100;
-    (0..few).for_each(|slot| world.set_side(slot, 1));
+    for slot in 0..few {
+        world.set_side(slot, 1);
+    }
     world.run_for(lasts);
     let failed: u64 =
         (0..few).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
@@ -104,7 +109,9 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     if lasts < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
         return Some(format!("{suspected} suspects after {failed} failed probes in {lasts:?}"));
     }
-    (0..few).for_each(|slot| world.set_side(slot, 0));
+    for slot in 0..few {
+        world.set_side(slot, 0);
+    }
     world.run_for(longest);
     *trace = world.trace();
     let wrong = world.told.iter().find(|told| matches!(told.event, Event::Dead(id) if slot_of(id) >= few));

@@ -157,7 +157,9 @@ impl Small {
             slots.iter().filter_map(|slot| slot.swim.as_ref()).map(|swim| *swim.record()).collect();
         for (member, slot) in slots.iter_mut().enumerate() {
             let Some(swim) = &mut slot.swim else { continue };
-            records.iter().filter(|record| record.id != id_of(member)).for_each(|it| swim.introduce(it));
+            for it in records.iter().filter(|record| record.id != id_of(member)) {
+                swim.introduce(it);
+            }
         }
         let timers = budget.timers;
         let mut small =

@@ -117,7 +117,9 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
         world.run_for(Duration::from_secs(3) + Duration::from_millis(run * 37 % 1000));
         let victims: Vec<usize> = (0..at_once).map(|index| (index * 97 + 1) % members).collect();
         let crashed = world.now();
-        victims.iter().for_each(|victim| world.crash(*victim));
+        for victim in victims.iter() {
+            world.crash(*victim);
+        }
         let longest = Duration::from_secs(if members > 5000 { 8 } else { 150 });
         let done = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
         let took = world.run_until_done(Duration::from_millis(200), longest, done);
@@ -179,7 +181,9 @@ pub fn mass_failure_limit(members: usize) -> Duration {
 pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    (survivors..members).for_each(|member| world.crash(member));
+    for member in survivors..members {
+        world.crash(member);
+    }
     let limit = mass_failure_limit(members);
     let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivors);
     let took = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
@@ -230,9 +234,13 @@ fn rumor_rounds(members: usize) -> f64 {
 pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    (0..members / 2).for_each(|member| world.set_side(member, 1));
+    for member in 0..members / 2 {
+        world.set_side(member, 1);
+    }
     world.run_for(Duration::from_secs(cut));
-    (0..members / 2).for_each(|member| world.set_side(member, 0));
+    for member in 0..members / 2 {
+        world.set_side(member, 0);
+    }
     world.keeps = is_death;
     let held_dead = world.running().next().map_or(0, |(_, swim)| members - swim.size());
     let sent = world.datagrams;
@@ -390,10 +398,14 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
             }
             next = 3 + (next - 2) % (members - 3);
         }
-        down.remove(&second).into_iter().flatten().for_each(|member| world.restart(member));
+        for member in down.remove(&second).into_iter().flatten() {
+            world.restart(member);
+        }
         world.run_for(Duration::from_secs(1));
     }
-    down.into_values().flatten().for_each(|member| world.restart(member));
+    for member in down.into_values().flatten() {
+        world.restart(member);
+    }
     let took = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
         world.running().all(|(_, swim)| {
             swim.members().filter(|seen| seen.state == State::Alive).count() == world.running().count()

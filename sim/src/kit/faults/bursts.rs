@@ -114,13 +114,13 @@ impl Plan {
             let ends = (now + lasts).min(until.max(now + 150));
             self.add(Window { id: 0, begins: now, ends, fault });
             if kind == FaultKind::Removal && stream.chance(2, 3) {
-                self.hinder_removal(stream, node, (now, ends));
+                self.hinder_removal(stream, node, now, ends);
             }
         }
     }
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
-    fn hinder_removal(&mut self, stream: &mut Stream, node: u64, (now, ends): (u64, u64)) {
+    fn hinder_removal(&mut self, stream: &mut Stream, node: u64, now: u64, ends: u64) {
         let (nodes, begins) =
             (self.nodes, now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now));
         if nodes > self.founders && stream.chance(1, 2) {

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Fault;
+use super::{Cut, Fault};
 
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
@@ -189,5 +189,20 @@ impl fmt::Display for WorldKind {
             WorldKind::Pure => "pure",
             WorldKind::Turmoil => "turmoil",
         })
+    }
+}
+
+impl Fault {
+    /// Returns what happens to unsynced writes when this fault cuts the power.
+    #[must_use]
+    pub fn power_cut(&self) -> Cut {
+        let kind = self.kind();
+        if kind == FaultKind::TornWrites {
+            Cut::Torn
+        } else if kind == FaultKind::ReorderedWrites {
+            Cut::Reordered
+        } else {
+            Cut::Lost
+        }
     }
 }

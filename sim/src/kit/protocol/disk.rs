@@ -85,7 +85,9 @@ mod tests {
     /// Creates a disk with the records 1 to 9. The first 4 are durable.
     fn disk() -> Disk<u64> {
         let mut disk = Disk::default();
-        (1..=9).for_each(|record| disk.write(record));
+        for record in 1..=9 {
+            disk.write(record);
+        }
         disk.synced(4);
         disk.synced(2);
         disk

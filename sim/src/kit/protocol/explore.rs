@@ -14,8 +14,9 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::Instant;
 
+use super::action::NODES_MAX;
+use super::limits::Limits;
 use super::process::{OUTPUTS_MAX, has_too_many_outputs};
-use super::scenario::NODES_MAX;
 use super::world::{Node, Running};
 use super::{
     Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
@@ -38,32 +39,6 @@ pub trait Explorable:
 impl<P> Explorable for P where
     P: Hash + Protocol<Machine: Machine<Input: Hash> + Clone + Hash, Record: Hash, Reply: Hash>
 {
-}
-
-/// The function [`explore()`] for a protocol, or `None` if the protocol does not support it.
-pub type Explorer<P> = Option<fn(&P, u64, Limits, u64) -> Explored<String>>;
-
-/// How often [`explore()`] lets each kind of event happen. The number of states grows quickly with each limit.
-#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub struct Limits {
-    /// Number of requests.
-    pub requests: u8,
-    /// Number of timers that fire.
-    pub timers: u8,
-    /// Number of messages that are lost.
-    pub losses: u8,
-    /// Number of messages that arrive twice.
-    pub copies: u8,
-    /// Number of processes that are killed.
-    pub kills: u8,
-    /// Number of times that a node loses power.
-    pub power_losses: u8,
-}
-
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { requests: 2, timers: 2, losses: 0, copies: 0, kills: 1, power_losses: 1 }
-    }
 }
 
 /// Tries every order of events, until an invariant is violated or `states_max` states have been visited.
@@ -325,7 +300,7 @@ impl<P: Explorable> Small<P> {
     fn start(&mut self, number: u64) -> Verdict {
         let (now, nodes) = (self.world.now, self.nodes());
         self.syncs.retain(|sync| sync.node != number);
-        self.world.node(number).start(&self.protocol, (number, nodes), now, Seed::new(0));
+        self.world.node(number).start(&self.protocol, number, nodes, now, Seed::new(0));
         self.drain(number)
     }
 
@@ -496,10 +471,14 @@ impl<P: Explorable> SmallWorld for Small<P> {
             (node.started, &node.disk).hash(&mut state);
             let Some(running) = &node.running else { continue };
             (node.clock.local(self.world.now), &running.machine, running.timers.len()).hash(&mut state);
-            running.timers.iter().for_each(|((due, _), input)| (due, input).hash(&mut state));
+            for ((due, _), input) in &running.timers {
+                (due, input).hash(&mut state);
+            }
         }
         self.wire.len().hash(&mut state);
-        self.wire.iter().for_each(|packet| packet.hash.hash(&mut state));
+        for packet in &self.wire {
+            packet.hash.hash(&mut state);
+        }
         for Request { input, called, reply } in &self.world.requests {
             (input, called, reply).hash(&mut state);
         }

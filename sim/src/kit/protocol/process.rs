@@ -24,7 +24,7 @@ impl<P: Protocol> Run<'_, P> {
         let records = node.disk.records().len();
         self.trace.record_text(now, format_args!("node {number} starts with {records} records"));
         drawing::start(&self.trace, now, number, records);
-        node.start(&self.protocol, (number, self.scenario.nodes), now, self.seed);
+        node.start(&self.protocol, number, self.scenario.nodes, now, self.seed);
         self.drain(number)
     }
 

@@ -9,9 +9,6 @@ use super::{FaultKind, Protocol};
 use crate::kit::faults::{self, Window};
 use crate::kit::search::shrink::Shrink;
 
-/// Maximum number of nodes in a run.
-pub(super) const NODES_MAX: u64 = 60;
-
 /// Version of the file format.
 const FORMAT: u64 = 1;
 

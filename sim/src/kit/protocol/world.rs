@@ -1,15 +1,102 @@
-//! The state that a protocol's checks can inspect: nodes, disks, and client requests with their replies.
+//! The trait of a protocol, and the state that its checks can inspect: nodes, disks, and client requests with their replies.
 
+use core::fmt::Debug;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::machine::Machine;
-use rivven_cluster::rng::Seed;
+use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::Instant;
 
+use super::action::{Action, RequestId, Setting, Start, Verdict};
 use super::disk::Disk;
 use super::drawing::Message;
-use super::{Input, Protocol, RequestId, Start};
+use super::limits::Explorer;
+use crate::kit::faults::FaultKind;
+use crate::kit::linearizability::RegisterCall;
 use crate::kit::runtime::clock::Skew;
+
+/// The input type of a protocol's machine.
+pub type Input<P> = <<P as Protocol>::Machine as Machine>::Input;
+
+/// The output type of a protocol's machine.
+pub type Output<P> = <<P as Protocol>::Machine as Machine>::Output;
+
+/// The [`Action`] type of a protocol.
+pub type ActionOf<P> = Action<Input<P>, <P as Protocol>::Record, <P as Protocol>::Reply>;
+
+/// Describes a protocol to the simulator. Nodes are numbered from 1.
+///
+/// Each run gets its own clone, so the fields may hold state for the checks, such as all decisions made so far.
+pub trait Protocol: Clone {
+    /// The sans-IO machine that runs on each node.
+    type Machine: Machine<Input: Clone + Debug, Output: Debug>;
+    /// A record on the disk of a node.
+    type Record: Clone + Debug;
+    /// The reply to a client request.
+    type Reply: Clone + Debug;
+
+    /// Enables the `explore` command if set to `Some(explore)`, which requires the protocol to be [`Explorable`].
+    const EXPLORE: Explorer<Self> = None;
+
+    /// Creates the machine of a node, at its first start and after each crash.
+    fn start(&self, start: &Start<'_, Self::Record>) -> Self::Machine;
+
+    /// Translates an output of a node's machine into the actions that the simulator performs.
+    fn actions(&mut self, node: u64, output: Output<Self>) -> Vec<ActionOf<Self>>;
+
+    /// Generates the next client request, and picks the node that receives it. Returns `None` to skip this request.
+    fn request(&self, _id: RequestId, _nodes: u64, _choices: &mut Stream) -> Option<(u64, Input<Self>)> {
+        None
+    }
+
+    /// Checks the invariants that must hold after every step of a node.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Violation`] if an invariant does not hold. The run then ends.
+    fn check(&mut self, _world: &World<Self>) -> Verdict {
+        Ok(())
+    }
+
+    /// Checks the invariants that must hold at the end of a run, long after the last fault.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Violation`] if an invariant does not hold.
+    fn check_end(&mut self, _world: &World<Self>) -> Verdict {
+        Ok(())
+    }
+
+    /// Describes the state of a node for the [timeline](crate::kit::report), for example with its `Debug` output.
+    fn describe(&self, _machine: &Self::Machine) -> String {
+        String::new()
+    }
+
+    /// Describes a request as a register operation, so that the engine can check it for linearizability.
+    ///
+    /// `reply` is `None` if the client received no reply. Return `None` if the request is not a register operation, or
+    /// if the reply says that it was rejected.
+    fn register(&self, _request: &Input<Self>, _reply: Option<&Self::Reply>) -> Option<RegisterCall> {
+        None
+    }
+
+    /// Returns whether the protocol must tolerate faults of this kind, which is one of [`KINDS`].
+    ///
+    /// The simulator injects only the kinds for which this returns `true`. By default, it injects all of them.
+    fn survives(&self, _kind: FaultKind) -> bool {
+        true
+    }
+
+    /// Returns the [coverage marks](Action::Mark) that a sweep of 500 seeds or more must reach.
+    fn marks(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Returns the number of nodes, the delays and the duration of the runs.
+    fn setting(&self) -> Setting {
+        Setting::default()
+    }
+}
 
 /// The nodes, disks and client requests of a run, as [`Protocol::check`] sees them.
 pub struct World<P: Protocol> {
@@ -135,7 +222,7 @@ impl<P: Protocol> Node<P> {
     }
 
     /// Starts a process. The seed of each process is derived from `seed`.
-    pub(super) fn start(&mut self, protocol: &P, (node, nodes): (u64, u64), now: u64, seed: Seed) {
+    pub(super) fn start(&mut self, protocol: &P, node: u64, nodes: u64, now: u64, seed: Seed) {
         self.started += 1;
         self.clock.restart(now);
         let seed = seed.child("node", node).child("process", self.started);

@@ -59,7 +59,9 @@ mod tests {
     fn arrivals_are_matched_by_message_id_not_by_text() {
         let mut picture = Picture::new(100);
         let message = |number| MessageId { number, from: Lane::Clients, to: Lane::Node(1) };
-        (1..=3).for_each(|number| picture.sends(number * 1000, message(number), "the same".to_owned()));
+        for number in 1..=3 {
+            picture.sends(number * 1000, message(number), "the same".to_owned());
+        }
         for number in [3, 1, 3] {
             picture.arrives(4000, message(number), "the same".to_owned());
         }

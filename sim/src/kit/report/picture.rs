@@ -191,29 +191,29 @@ impl Picture {
         self.push(at / 1000, Lane::Node(node), Kind::Start, "a process starts".to_owned());
     }
 
-    /// Adds a request that a client sends to a node. `tells` identifies it among the requests of the client.
-    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, tells: u64, what: &impl Debug) {
+    /// Adds a request that a client sends to a node. `request_id` identifies it among the requests of the client.
+    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, what: &impl Debug) {
         let text = format!("to node {node}: {}", words::brief(what));
         let event = self.push(at / 1000, Lane::Client(client), Kind::Sent, text);
-        self.send(event, (Lane::Client(client), Lane::Node(node), tells));
+        self.send(event, (Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Announces that the next input of the node is this request.
-    pub fn client_reaches(&mut self, client: u64, node: u64, tells: u64) {
-        self.expected = Some((Lane::Client(client), Lane::Node(node), tells));
+    pub fn client_reaches(&mut self, client: u64, node: u64, request_id: u64) {
+        self.expected = Some((Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Marks the last event, an output of a node, as the answer to this request.
-    pub fn client_is_answered(&mut self, client: u64, tells: u64) {
+    pub fn client_is_answered(&mut self, client: u64, request_id: u64) {
         if self.events() > 0 {
-            self.send(self.events() - 1, (Lane::World, Lane::Client(client), tells));
+            self.send(self.events() - 1, (Lane::World, Lane::Client(client), request_id));
         }
     }
 
     /// Adds the result that the client gets. It ends an arrow if a node has answered.
-    pub fn client_hears(&mut self, at: u64, client: u64, tells: u64, what: &impl Debug) {
+    pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, what: &impl Debug) {
         let event = self.push(at / 1000, Lane::Client(client), Kind::Arrived, words::brief(what));
-        self.arrive(event, (Lane::World, Lane::Client(client), tells));
+        self.arrive(event, (Lane::World, Lane::Client(client), request_id));
     }
 
     fn input(&mut self, at: u64, node: u64, input: &Input) {

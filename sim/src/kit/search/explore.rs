@@ -56,7 +56,9 @@ impl Fingerprint {
 impl Hasher for Fingerprint {
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();
-        words.iter().for_each(|word| self.mix(u64::from_le_bytes(*word)));
+        for word in words.iter() {
+            self.mix(u64::from_le_bytes(*word));
+        }
         if !rest.is_empty() {
             let mut word = [0; 8];
             word[..rest.len()].copy_from_slice(rest);
@@ -163,7 +165,8 @@ fn shorten<W: SmallWorld>(world: &W, mut path: Vec<W::Event>, mut text: String) 
         match replay(world, &shorter) {
             Some((length, other)) => {
                 shorter.truncate(length);
-                (path, text) = (shorter, other);
+                path = shorter;
+                text = other;
                 // Events that were needed before may be unnecessary after this removal.
                 place = 0;
             }

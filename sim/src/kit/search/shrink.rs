@@ -71,7 +71,8 @@ impl<S: Shrink, V> Search<'_, S, V> {
         }
         self.best.runs += 1;
         let Some((violation, _)) = (self.fails)(&scenario) else { return false };
-        (self.best.scenario, self.best.violation) = (scenario, violation);
+        self.best.scenario = scenario;
+        self.best.violation = violation;
         true
     }
 

@@ -126,7 +126,9 @@ impl Subject for Member {
             }
         }
         assert_eq!(member.group.partitions().count(), usize::try_from(partitions).unwrap());
-        watches.into_iter().for_each(|watch| member.handle(Instant::ORIGIN, Event::Serve(watch)));
+        for watch in watches {
+            member.handle(Instant::ORIGIN, Event::Serve(watch));
+        }
         member
     }
 

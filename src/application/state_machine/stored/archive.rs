@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::database::{DatabaseResult, View};
 use super::engine::{Engine, attempt};
+use super::handle::DatabaseHandle;
 use super::journal::{self, Record, Revision, length_of, seal};
 #[cfg(feature = "driver-core")]
 use super::journal::{Phase, StateGap, unseal};
-use super::replica::Replica;
 use super::transfer::{Rows, read_rows};
+use crate::application::state_machine::CallError;
 use crate::base::id::LogIndex;
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -47,7 +48,7 @@ enum Next {
 
 impl Archive {
     /// Reads the next part, with about `bytes` bytes of rows. Returns `None` at the end.
-    pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, String> {
+    pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, CallError> {
         let part = match core::mem::replace(&mut self.next, Next::Rows(None)) {
             Next::Head => Part::Head(self.head),
             Next::Rows(_) if self.calls < self.head.calls => {
@@ -92,29 +93,35 @@ impl Archive {
             let middle = self.calls.midpoint(end);
             match journal::record_after(&*self.view, middle)? {
                 Some(record) if record.after.index > index => end = middle,
-                Some(record) => (self.calls, is_sound) = (record.after.calls, true),
-                None => (self.calls, is_sound) = (middle + 1, false),
+                Some(record) => {
+                    self.calls = record.after.calls;
+                    is_sound = true;
+                }
+                None => {
+                    self.calls = middle + 1;
+                    is_sound = false;
+                }
             }
         }
         if is_sound { Ok(()) } else { Err("its journal is corrupt".into()) }
     }
 }
 
-impl Replica {
+impl DatabaseHandle {
     /// Returns why a node whose log ends at `last` could not use the database.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn gap(&self, last: LogIndex) -> Result<Option<StateGap>, String> {
+    pub(crate) fn gap(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.with(|engine| engine.gap(last))
     }
 
     /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn archive(&self) -> Result<Archive, String> {
+    pub(crate) fn archive(&self) -> Result<Archive, CallError> {
         self.with(|engine| Archive::of(engine, engine.at.calls))
     }
 
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
-    pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, String> {
+    pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, CallError> {
         let open = |engine: &mut Engine| {
             // The commit may trim the journal.
             engine.commit(false)?;
@@ -127,14 +134,14 @@ impl Replica {
 
     /// Deletes everything, for a backup from before the state was on disk.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn reset(&self) -> Result<(), String> {
+    pub(crate) fn reset(&self) -> Result<(), CallError> {
         self.import(&seal(&Part::Head(Revision::default())))?;
         self.import(&seal(&Part::Rows { rows: Rows::new(), is_last: true }))
     }
 
     /// Stores the next part of an export. The first one deletes everything, even a later state.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn import(&self, part: &[u8]) -> Result<(), String> {
+    pub(crate) fn import(&self, part: &[u8]) -> Result<(), CallError> {
         self.with(|engine: &mut Engine| match unseal(part).ok_or("the backup has an unknown format")? {
             Part::Head(head) => engine.begin_copy(head, None),
             Part::Record(record) => {

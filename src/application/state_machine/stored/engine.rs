@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::database::{Database, DatabaseResult, JournalChange, View};
 use super::journal::{self, Call, Kind, Phase, Record, Revision, STAMP, Stamp, length_of, seal, unseal};
+use crate::application::state_machine::CallError;
 use crate::application::state_machine::catch_panic;
-use crate::application::state_machine::panics::shortened;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 
@@ -31,7 +31,7 @@ pub(super) struct Reader {
     pub(super) calls: u64,
     /// The view whose rows it is copying.
     pub(super) pinned: Option<(Revision, Arc<dyn View>)>,
-    /// Number of upkeep rounds since its last request.
+    /// Number of maintenance rounds since its last request.
     pub(super) idle: u32,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Engine {
     pub(super) journal_bytes: u64,
     pub(super) transfer_rate: u64,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<CallError>,
 }
 
 impl Engine {
@@ -102,14 +102,15 @@ impl Engine {
         // The log has these calls, too.
         let _ = self.guard(|engine| engine.commit(false));
         self.readers.clear();
-        (self.view, self.database) = (None, None);
+        self.view = None;
+        self.database = None;
     }
 
     /// Runs `work`, unless something has failed before. Its error or panic is final.
     pub(super) fn guard<T>(
         &mut self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, CallError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
@@ -118,7 +119,8 @@ impl Engine {
 
     /// Moves to the revision of a snapshot, which the database may lack.
     pub(super) fn move_to(&mut self, at: Revision) {
-        (self.at, self.is_usable) = (at, false);
+        self.at = at;
+        self.is_usable = false;
         self.is_identified |= at.calls > 0;
         self.replayed.clear();
     }
@@ -238,7 +240,8 @@ impl Engine {
     /// Deletes everything, in order to copy the rows of a revision. The next commit records that.
     pub(super) fn begin_copy(&mut self, head: Revision, source: Option<NodeId>) -> DatabaseResult<()> {
         self.commit(false)?;
-        (self.view, self.is_usable) = (None, false);
+        self.view = None;
+        self.is_usable = false;
         self.readers.clear();
         self.database()?.clear()?;
         let phase = Phase::Copying { after: None, source };
@@ -259,6 +262,6 @@ impl Engine {
 }
 
 /// Runs `work`, and returns the message of its error or its panic.
-pub(super) fn attempt<T>(work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, String> {
-    catch_panic(work)?.map_err(|error| shortened(&error.to_string()))
+pub(super) fn attempt<T>(work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, CallError> {
+    catch_panic(work)?.map_err(CallError::new)
 }

@@ -26,14 +26,14 @@
 //! | `journal` | Revisions, and the format of records |
 //! | `engine` | Batches, commits and the replay |
 //! | `transfer` | Both sides of a transfer, without a network or a node |
-//! | `replica` | The operations that a node runs in jobs |
+//! | `handle` | The operations that a node runs in jobs |
 //! | `archive` | Export and import for backups |
 
 mod archive;
 mod database;
 mod engine;
+mod handle;
 mod journal;
-mod replica;
 mod transfer;
 
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -45,11 +45,12 @@ use bytes::Bytes;
 pub(crate) use self::archive::Archive;
 pub use self::database::{Database, DatabaseResult, JournalChange, View};
 use self::engine::{Engine, attempt};
+pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, RowHasher};
 pub use self::journal::StateGap;
 use self::journal::{Call, FORMAT, Kind, Phase, Revision, STAMP, Stamp, seal, unseal};
-pub(crate) use self::replica::{Replica, Report, RowHasher, Upkeep};
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
 use crate::application::access::Authorizer;
+use crate::application::state_machine::CallError;
 use crate::base::id::LogIndex;
 
 /// First bytes of a snapshot.
@@ -61,7 +62,7 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 /// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A driver
 /// of your own must call [`Node::offload`](crate::node::Node::offload). See [the guide](crate::guide::state_on_disk).
 pub struct Stored {
-    replica: Replica,
+    handle: DatabaseHandle,
     rules: Rules,
     authorizer: Authorizer,
     /// Whether a node has found it. Otherwise nothing would sync the database before the log is compacted.
@@ -103,7 +104,7 @@ impl Stored {
             view.rows(None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
             Ok((view.journal(STAMP)?.map(|(_, record)| record), has_rows))
         };
-        let stamp = match attempt(read).map_err(DatabaseError::Failed)? {
+        let stamp = match attempt(read).map_err(DatabaseError::from)? {
             (None, true) => return Err(DatabaseError::NotEmpty),
             (None, false) => Stamp::default(),
             (Some(record), _) => match journal::checked(&record) {
@@ -112,8 +113,8 @@ impl Stored {
             },
         };
         let (rules, authorizer) = (database.rules(), database.authorizer());
-        let replica = Replica(Arc::new(Mutex::new(Engine::new(Box::new(database), stamp))));
-        Ok(Stored { replica, rules, authorizer, is_found: AtomicBool::new(false) })
+        let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::new(Box::new(database), stamp))));
+        Ok(Stored { handle, rules, authorizer, is_found: AtomicBool::new(false) })
     }
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
@@ -122,7 +123,7 @@ impl Stored {
     /// restart or a transfer needs it.
     #[must_use]
     pub fn journal_bytes(self, bytes: u64) -> Stored {
-        self.replica.lock().journal_bytes = bytes;
+        self.handle.lock().journal_bytes = bytes;
         self
     }
 
@@ -131,7 +132,7 @@ impl Stored {
     /// It must exceed the rate at which commands are written, or the node never catches up.
     #[must_use]
     pub fn transfer_rate(self, bytes_per_second: u64) -> Stored {
-        self.replica.lock().transfer_rate = bytes_per_second;
+        self.handle.lock().transfer_rate = bytes_per_second;
         self
     }
 
@@ -144,7 +145,7 @@ impl Stored {
             let Stamp { head, phase, .. } = engine.stamp.clone();
             Ok((phase == Phase::Whole).then_some((head.calls, head.index, engine.view()?)))
         };
-        self.replica.with(contents).ok()?
+        self.handle.with(contents).ok()?
     }
 
     /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.
@@ -156,12 +157,12 @@ impl Stored {
             engine.commit(false)?;
             engine.write(Vec::new(), false)
         };
-        let is_current = self.replica.lock().is_current();
-        is_current && self.replica.with(tamper).is_ok()
+        let is_current = self.handle.lock().is_current();
+        is_current && self.handle.with(tamper).is_ok()
     }
 
-    pub(crate) fn replica(&self) -> &Replica {
-        &self.replica
+    pub(crate) fn handle(&self) -> &DatabaseHandle {
+        &self.handle
     }
 
     /// Returns whether these bytes are a snapshot of this state machine.
@@ -169,24 +170,30 @@ impl Stored {
         revision_in(bytes).is_some()
     }
 
-    /// Makes a call. The node learns of an error of one without a result by asking the replica.
-    fn call(&self, context: &Context, kind: Kind) -> Result<Bytes, String> {
-        self.replica.with(|engine| engine.call(Call::new(context, kind)))
+    /// Makes a call. The node learns of an error of one without a result by asking the handle.
+    fn call(&self, context: &Context, kind: Kind) -> Result<Bytes, CallError> {
+        self.handle.with(|engine| engine.call(Call::new(context, kind)))
     }
 
     fn prepare(&self, context: QueryContext, query: &[u8]) -> Frozen {
-        let view = self.replica.with(|engine| engine.is_current().then(|| engine.view()).transpose());
+        let view = self.handle.with(|engine| engine.is_current().then(|| engine.view()).transpose());
         let query = Bytes::copy_from_slice(query);
         Frozen::fallible(move || {
-            let view = view?.ok_or("the database is not at the node's index")?;
-            view.query(&context, &query).map_err(|error| super::panics::shortened(&error.to_string()))
+            let view = view?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
+            view.query(&context, &query).map_err(CallError::new)
         })
+    }
+}
+
+impl From<CallError> for DatabaseError {
+    fn from(error: CallError) -> DatabaseError {
+        DatabaseError::Failed(error.message)
     }
 }
 
 impl Drop for Stored {
     fn drop(&mut self) {
-        self.replica.lock().close();
+        self.handle.lock().close();
     }
 }
 
@@ -225,7 +232,7 @@ impl StateMachine for Stored {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.replica.with(Engine::next_deadline).unwrap_or_default()
+        self.handle.with(Engine::next_deadline).unwrap_or_default()
     }
 
     fn deadline_reached(&mut self, context: &Context) {
@@ -241,12 +248,12 @@ impl StateMachine for Stored {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.replica.lock().database().is_ok_and(|database| database.grows(command))
+        self.handle.lock().database().is_ok_and(|database| database.grows(command))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
-        self.replica.with(waits).unwrap_or_default().then(Bytes::new)
+        self.handle.with(waits).unwrap_or_default().then(Bytes::new)
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -263,7 +270,7 @@ impl StateMachine for Stored {
 
     fn snapshot(&self) -> Bytes {
         assert!(self.is_found.load(Ordering::Relaxed), "{NOT_FORWARDED}");
-        [&MAGIC[..], &seal(&self.replica.lock().at)].concat().into()
+        [&MAGIC[..], &seal(&self.handle.lock().at)].concat().into()
     }
 
     /// Returns `true`, so that nodes compare the rows on another thread.
@@ -277,7 +284,7 @@ impl StateMachine for Stored {
         }
         let in_memory =
             || RestoreError("it holds a state in memory, but this binary has its state on disk".to_owned());
-        self.replica.lock().move_to(revision_in(snapshot).ok_or_else(in_memory)?);
+        self.handle.lock().move_to(revision_in(snapshot).ok_or_else(in_memory)?);
         Ok(())
     }
 }

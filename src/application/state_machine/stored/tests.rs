@@ -66,7 +66,9 @@ impl View for Table {
 fn after(versions: RangeInclusive<u16>, commands: &[&[u8]]) -> Stored {
     let mut stored =
         Stored::open(Table { versions, rows: BTreeMap::new(), journal: BTreeMap::new() }).unwrap();
-    (2..).zip(commands).for_each(|(index, command)| drop(stored.apply(LogIndex::new(index), command)));
+    for (index, command) in (2..).zip(commands) {
+        drop(stored.apply(LogIndex::new(index), command));
+    }
     assert!(stored.stored().is_some());
     stored
 }
@@ -75,23 +77,23 @@ fn after(versions: RangeInclusive<u16>, commands: &[&[u8]]) -> Stored {
 fn transfer(source: &Stored, receiver: &mut Stored) {
     receiver.restore(&source.snapshot()).unwrap();
     let node = NodeId::new(1).unwrap();
-    let tend = |piece: Option<Bytes>| {
-        let upkeep = Upkeep {
+    let maintain = |piece: Option<Bytes>| {
+        let maintenance = Maintenance {
             checks: Some(LogIndex::new(100)),
             piece: piece.map(|piece| (node, piece)),
-            ..Upkeep::default()
+            ..Maintenance::default()
         };
-        receiver.replica.tend(upkeep).unwrap()
+        receiver.handle.maintain(maintenance).unwrap()
     };
     for _ in 0..100 {
-        let (Report { gap: Some(_), .. }, request) = tend(None) else { return };
-        let piece = source.replica.serve(node, &request, 100, true).unwrap();
+        let (Report { gap: Some(_), .. }, request) = maintain(None) else { return };
+        let piece = source.handle.serve(node, &request, 100, true).unwrap();
         assert!(piece.len() < 250, "a message has {} bytes", piece.len());
         let mut flipped = piece.to_vec();
         flipped[piece.len() / 2] ^= 1;
-        assert_eq!(tend(Some(flipped.into())).0.stored, None);
-        tend(Some(piece.clone()));
-        tend(Some(piece));
+        assert_eq!(maintain(Some(flipped.into())).0.stored, None);
+        maintain(Some(piece.clone()));
+        maintain(Some(piece));
     }
     panic!("the transfer does not end");
 }

@@ -192,7 +192,7 @@ impl ReadPlan {
             ReadPlan::Nothing => TransferChunk::Nothing,
             ReadPlan::Calls { view, stamp, after } => TransferChunk::Calls {
                 after,
-                calls: read_calls(&*view, &stamp, (after, request.needs), bytes)?,
+                calls: read_calls(&*view, &stamp, after, request.needs, bytes)?,
             },
             ReadPlan::Rows { view, of, after } => {
                 let (rows, is_last) = read_rows(&*view, after.as_deref(), bytes)?;
@@ -210,7 +210,8 @@ impl ReadPlan {
 fn read_calls(
     view: &dyn View,
     stamp: &Stamp,
-    (mut reached, until): (Revision, u64),
+    mut reached: Revision,
+    until: u64,
     bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
     let (mut calls, mut length) = (Vec::new(), 0);
@@ -220,7 +221,8 @@ fn read_calls(
                 return Ok(calls);
             }
             call.answer = Bytes::new();
-            (reached, length) = (reached.after(&call), length + call.length());
+            reached = reached.after(&call);
+            length += call.length();
             calls.push(call);
         }
     }

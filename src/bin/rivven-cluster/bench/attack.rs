@@ -115,7 +115,9 @@ impl Attacker {
             self.acts.fetch_add(1, Ordering::Relaxed);
             if attack == Attack::Datagrams {
                 // A full buffer drops them.
-                (0..DATAGRAMS).for_each(|_| _ = socket.send_to(&[0xc3; 1200], self.address));
+                for _ in 0..DATAGRAMS {
+                    socket.send_to(&[0xc3; 1200], self.address);
+                }
                 continue;
             }
             let Some(connection) = self.dial(&endpoint).await else { continue };

@@ -83,7 +83,9 @@ pub async fn count(other: Option<&Path>, place: &Path, options: &Options) -> Res
     }
     let titles = ["instructions", "allocations", "system calls", "switches", "datagrams", "page faults"];
     println!("{:<12}{:>8}{}", "op", "clients", titles.map(|title| format!("{title:>14}")).concat());
-    rows.iter().for_each(|row| print!("{row}"));
+    for row in rows.iter() {
+        print!("{row}");
+    }
     Ok(())
 }
 

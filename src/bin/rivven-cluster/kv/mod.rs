@@ -352,7 +352,8 @@ async fn watch(
             }
             Err(error) => return Err(error.into()),
         };
-        (is_away, is_behind) = (false, false);
+        is_away = false;
+        is_behind = false;
         let mut lines = Vec::new();
         for change in &changes {
             if change.after.is_some() {

@@ -328,7 +328,8 @@ impl Wait<'_> {
             };
             let failure = match opened {
                 Ok(lease) => {
-                    (has_reached, is_away) = (true, false);
+                    has_reached = true;
+                    is_away = false;
                     match self.enter(lease, gives_up, signals).await {
                         Ok(waited) => return Ok(waited),
                         Err(error) => error,

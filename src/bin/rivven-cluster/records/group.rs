@@ -111,9 +111,9 @@ fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
         ))?;
     } else {
         println!("{:<24} topic", "group");
-        groups.iter().for_each(|(group, topic)| {
-            println!("{:<24} {}", group.escape_debug().to_string(), topic.escape_debug())
-        });
+        for (group, topic) in groups.iter() {
+            println!("{:<24} {}", group.escape_debug().to_string(), topic.escape_debug());
+        }
     }
     Ok(())
 }

@@ -67,7 +67,9 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         });
     }
     println!("{prefix}log-*: lost writes: {}", store.lost_writes());
-    logs.iter().for_each(|(id, log)| println!("{}/{}: {}", name(id), id.number, describe(log)));
+    for (id, log) in logs.iter() {
+        println!("{}/{}: {}", name(id), id.number, describe(log));
+    }
     if let Some(out) = &options.out {
         let contents = write_file(&mut store, &owner, out)?;
         println!(

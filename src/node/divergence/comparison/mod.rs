@@ -102,7 +102,7 @@ impl Comparison {
     }
 
     /// Returns the conditions under which the state is encoded at the next mark.
-    pub(in crate::node) fn examination(&self, cx: &Context) -> HashOptions {
+    pub(in crate::node) fn hash_options(&self, cx: &Context) -> HashOptions {
         let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
         HashOptions {
             version: cx.cluster_state.version(),
@@ -116,7 +116,8 @@ impl Comparison {
     pub(in crate::node) fn note_length(&mut self, mark: LogIndex, length: Option<usize>) {
         self.skipped += 1;
         if let Some(length) = length {
-            (self.measured, self.skipped) = ((mark, length), 0);
+            self.measured = (mark, length);
+            self.skipped = 0;
         }
     }
 
@@ -140,23 +141,25 @@ impl Comparison {
     pub(in crate::node) fn note_hashes(
         &mut self,
         cx: &mut Context,
-        programs: &BinaryVersions,
+        binary_versions: &BinaryVersions,
         mark: LogIndex,
         hashes: Hashes,
     ) {
         self.marks.push_back((self.last, mark, hashes));
-        (self.last, self.answers, self.is_due) = (mark, Some(0), false);
+        self.last = mark;
+        self.answers = Some(0);
+        self.is_due = false;
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
-        publish(cx, programs, mark, hashes);
+        publish(cx, binary_versions, mark, hashes);
     }
 
     /// Compares the hashes of a leader with those of this node.
     pub(in crate::node) fn compare_hashes(
         &mut self,
         cx: &mut Context,
-        programs: &BinaryVersions,
+        binary_versions: &BinaryVersions,
         leader: NodeId,
         supported: (u16, u16),
         mark: LogIndex,
@@ -169,7 +172,7 @@ impl Comparison {
         };
         let answers = differ(ours.answers, theirs.answers);
         if answers || differ(ours.state, theirs.state) {
-            self.report(cx, programs, (leader, supported), (answers.then_some(before), mark));
+            self.report(cx, binary_versions, leader, supported, answers.then_some(before), mark);
         }
     }
 
@@ -177,16 +180,18 @@ impl Comparison {
     pub(in crate::node) fn report(
         &mut self,
         cx: &mut Context,
-        programs: &BinaryVersions,
-        (leader, supported): (NodeId, (u16, u16)),
-        (after, until): (Option<LogIndex>, LogIndex),
+        binary_versions: &BinaryVersions,
+        leader: NodeId,
+        supported: (u16, u16),
+        after: Option<LogIndex>,
+        until: LogIndex,
     ) {
         if self.difference.is_some() {
             return;
         }
         let difference = Difference {
             node: cx.config.id,
-            supports: (*programs.own.versions().start(), *programs.own.versions().end()),
+            supports: (*binary_versions.own.versions().start(), *binary_versions.own.versions().end()),
             leader,
             leader_supports: supported,
             version: cx.cluster_state.version(),
@@ -199,12 +204,17 @@ impl Comparison {
 }
 
 /// Puts the hashes of this node at a mark or an audit into the log, if it leads.
-pub(in crate::node) fn publish(cx: &mut Context, programs: &BinaryVersions, mark: LogIndex, hashes: Hashes) {
+pub(in crate::node) fn publish(
+    cx: &mut Context,
+    binary_versions: &BinaryVersions,
+    mark: LogIndex,
+    hashes: Hashes,
+) {
     if cx.leads() {
-        let versions = programs.own.versions();
+        let versions = binary_versions.own.versions();
         let versions = (*versions.start(), *versions.end());
-        let note = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
-        cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
+        let control = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
+        cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
     }
 }
 
@@ -217,10 +227,10 @@ impl Part for Comparison {
         if self.marks_at.take_if(|due| *due <= cx.now).is_none() {
             return;
         }
-        let note = ControlEntry::Mark {
+        let control = ControlEntry::Mark {
             with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()),
         };
-        cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
+        cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
     }
 
     /// Continues the comparisons of a former leader, or leaves them to the next one.
@@ -231,7 +241,8 @@ impl Part for Comparison {
 
     /// Notes that a snapshot has replaced commands, whose answers this node does not know.
     fn handle_restored(&mut self, _: &mut Context) {
-        (self.answers, self.is_due) = (None, true);
+        self.answers = None;
+        self.is_due = true;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Nodes whose programs execute the same commands differently.
+//! Nodes whose binaries execute the same commands differently.
 
 use core::cell::Cell;
 
@@ -49,7 +49,7 @@ fn differences(cluster: &Cluster<Joined>) -> Vec<(u64, Difference)> {
     differences.collect()
 }
 
-/// Node 3 gets a corrected program, and replays the log with it. Returns who reports a difference.
+/// Node 3 gets a corrected binary, and replays the log with it. Returns who reports a difference.
 fn after_a_correction(is_silent: bool) -> Vec<(u64, Difference)> {
     let mut cluster = Cluster::form((1..=3).map(|_| joined("", is_silent)).collect());
     for command in ["green", "hot"] {
@@ -122,7 +122,8 @@ impl StateMachine for Padded {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        (self.length, self.byte) = (snapshot.len(), snapshot.first().copied().unwrap_or_default());
+        self.length = snapshot.len();
+        self.byte = snapshot.first().copied().unwrap_or_default();
         Ok(())
     }
 }
@@ -132,7 +133,9 @@ fn padded() -> Cluster<Padded> {
 }
 
 fn finds_a_difference(cluster: &mut Cluster<Padded>) -> bool {
-    (0..10).for_each(|_| drop(cluster.execute("differ")));
+    for _ in 0..10 {
+        drop(cluster.execute("differ"));
+    }
     cluster.events.iter().any(|(_, event)| matches!(event, Event::Diverged(_)))
 }
 
@@ -141,7 +144,9 @@ fn a_small_state_is_compared_however_long_the_log_is() {
     // Before its first mark, a node knows the length of the state from its snapshot.
     for marks in [0, 1] {
         let mut cluster = padded();
-        (0..marks).for_each(|_| drop(cluster.execute("30")));
+        for _ in 0..marks {
+            drop(cluster.execute("30"));
+        }
         assert_eq!(cluster.propose(&vec![b'x'; 1000].into(), 300), 300);
         assert!(finds_a_difference(&mut cluster), "after {marks} marks");
     }
@@ -151,17 +156,23 @@ fn a_small_state_is_compared_however_long_the_log_is() {
 fn large_state_is_encoded_inline_once_and_compared_after_small_snapshot() {
     let mut cluster = padded();
     cluster.execute("8000000");
-    (0..60).for_each(|_| drop(cluster.execute("short")));
+    for _ in 0..60 {
+        drop(cluster.execute("short"));
+    }
     assert!(cluster.nodes.values().all(|node| node.state_machine().encoded.get() == 1));
     cluster.execute("30");
-    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    for node in 1..=3 {
+        drop(cluster.ask(node, Caller::Operator, Request::snapshot()));
+    }
     assert!(finds_a_difference(&mut cluster));
 }
 
 #[test]
 fn a_state_that_was_slightly_too_large_is_compared_again_when_it_has_shrunk() {
     let mut cluster = padded();
-    (0..3).for_each(|_| drop(cluster.execute("300000")));
+    for _ in 0..3 {
+        drop(cluster.execute("300000"));
+    }
     cluster.execute("30");
     assert!(finds_a_difference(&mut cluster));
 }

@@ -83,7 +83,8 @@ impl Fixture {
             Operation::Flush => {
                 let Some(batch) = self.gate.flush() else { return };
                 assert_eq!((self.in_flight, batch.id), (None, self.last_taken.next()));
-                (self.in_flight, self.last_taken) = (Some(batch.id), batch.id);
+                self.in_flight = Some(batch.id);
+                self.last_taken = batch.id;
             }
             Operation::Written => {
                 let Some(id) = self.in_flight.take() else { return };
@@ -95,7 +96,9 @@ impl Fixture {
                     assert!(released > self.released, "what is durable is said once, and in order");
                     self.released = released;
                 }
-                released.outbound_messages.into_iter().for_each(|outbound| self.leave(outbound));
+                for outbound in released.outbound_messages {
+                    self.leave(outbound);
+                }
             }
         }
         assert!(

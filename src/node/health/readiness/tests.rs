@@ -33,7 +33,9 @@ fn order(cluster: &mut Cluster<KeyValue>, command: Command) {
 /// Three nodes with one partition, of which these have the replicas.
 fn with_partition(replicas: &[u64]) -> Cluster<KeyValue> {
     let mut cluster = Cluster::new(3, Limits::default(), ());
-    (1..=3).for_each(|node| start_with_replicas(&mut cluster, node));
+    for node in 1..=3 {
+        start_with_replicas(&mut cluster, node);
+    }
     cluster.pass(SECOND * 15);
     let spec = TopicSpec::for_test("orders", u16::try_from(replicas.len()).unwrap(), 1);
     let assignments = vec![replicas.iter().copied().map(id).collect()];
@@ -93,7 +95,9 @@ fn nodes_stay_ready_through_a_failover_but_not_without_a_quorum() {
     cluster.stop(cluster.leader());
     for _ in 0..3000 {
         cluster.pass(STEP);
-        cluster.nodes.keys().for_each(|node| assert_eq!(ready(&cluster, *node), Ok(())));
+        for node in cluster.nodes.keys() {
+            assert_eq!(ready(&cluster, *node), Ok(()));
+        }
     }
     let last = cluster.leader();
     cluster.stop(*cluster.nodes.keys().find(|node| **node != last).unwrap());

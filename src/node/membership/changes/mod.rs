@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use self::enrolling::{has_last_copy, is_enrolling, silence, tend_enrollment};
+use self::enrolling::{has_last_copy, is_enrolling, review_enrollment, silence};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
@@ -433,7 +433,7 @@ impl Part for MemberTracker {
                 cx.handle_raft(raft::Input::Change { id: None, change });
             }
             let steady = self.steady_members(cx);
-            tend_enrollment(cx, &steady);
+            review_enrollment(cx, &steady);
             self.plan_review(cx);
         }
     }

@@ -129,7 +129,9 @@ impl Part for GossipState {
         if self.introduces_at.is_some_and(|at| at <= cx.now) {
             let interval = cx.config.gossip.as_ref().map(|gossip| gossip.timing.heal_interval);
             self.introduces_at = interval.map(|interval| cx.now + interval);
-            cx.links.reached().into_iter().for_each(|node| self.introduce_to(cx, node));
+            for node in cx.links.reached() {
+                self.introduce_to(cx, node);
+            }
         }
     }
 

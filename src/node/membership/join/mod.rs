@@ -294,17 +294,17 @@ fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let has_moved =
         |node: NodeId, address: &PeerName| cx.listed(node).is_none_or(|listing| listing.address != *address);
     let is_new = has_moved(from, &address);
-    let mut told = Vec::new();
+    let mut introductions = Vec::new();
     for node in others {
         let Some(reached_at) = cx.links.reached_at(node) else { continue };
         if has_moved(node, reached_at) {
-            told.push((from, node, reached_at.clone()));
+            introductions.push((from, node, reached_at.clone()));
         }
         if is_new {
-            told.push((node, from, address.clone()));
+            introductions.push((node, from, address.clone()));
         }
     }
-    for (to, node, address) in told {
+    for (to, node, address) in introductions {
         cx.tell_address(to, node, address);
     }
 }

@@ -36,7 +36,7 @@ pub(in crate::node) struct Control {
     reviews_at: Option<Instant>,
     is_braking: bool,
     /// Whether the driver runs jobs in the background.
-    pub(in crate::node) has_helper: bool,
+    pub(in crate::node) driver_runs_jobs: bool,
     /// The search that the driver runs.
     search: Option<JobId>,
 }
@@ -149,11 +149,11 @@ impl Part for Control {
     /// Starts the controller when this node becomes the leader, and stops it when another node does.
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
-        let has_helper = self.has_helper;
-        *self = Control { has_helper, ..Control::default() };
+        let driver_runs_jobs = self.driver_runs_jobs;
+        *self = Control { driver_runs_jobs, ..Control::default() };
         if let (true, Some(settings)) = (cx.leads(), settings) {
             let mut controller = Controller::start(settings, cx.now);
-            if has_helper {
+            if driver_runs_jobs {
                 controller.search_elsewhere();
             }
             self.reviews_at = Some(cx.now + controller.interval());

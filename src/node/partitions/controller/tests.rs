@@ -18,14 +18,14 @@ use crate::partition::metadata::{Outcome, Refusal, TopicSpec};
 use crate::raft::Position;
 
 /// The state after these, of which the first stands at 1.
-fn ledger(commands: impl IntoIterator<Item = Command>) -> ClusterState {
-    let mut ledger = ClusterState::default();
+fn cluster_state(commands: impl IntoIterator<Item = Command>) -> ClusterState {
+    let mut cluster_state = ClusterState::default();
     for (index, command) in (1..).zip(commands) {
         let at = Position { index: LogIndex::new(index), term: Term::new(1) };
         let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-        ledger.apply(at, &entry, |_| unreachable!("it is for the metadata"));
+        cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
     }
-    ledger
+    cluster_state
 }
 
 /// Node N registers at 2N - 1, and is active from then on.
@@ -58,7 +58,7 @@ fn moving() -> ClusterState {
         is_recovered: false,
         voids_earlier: false,
     };
-    ledger((1..=4).flat_map(arrive).chain([
+    cluster_state((1..=4).flat_map(arrive).chain([
         Command::CreateTopic { spec, assignments: vec![vec![id(1), id(3)]] },
         Command::StartReassignment { partition: PLACE, epoch: PartitionEpoch::new(1), target },
         Command::AlterPartition(alteration),
@@ -68,10 +68,10 @@ fn moving() -> ClusterState {
 #[test]
 fn metadata_command_that_drops_a_required_copy_is_never_appended() {
     let mut disk = formed();
-    let ledger = moving();
-    let record = ledger.metadata().partition(PLACE).unwrap();
+    let cluster_state = moving();
+    let record = cluster_state.metadata().partition(PLACE).unwrap();
     assert_eq!((&record.in_sync[..], record.epoch), (&[id(1), id(2)][..], PartitionEpoch::new(3)));
-    disk.snapshot.as_mut().unwrap().state = ledger.snapshot(&KeyValue::default().snapshot());
+    disk.snapshot.as_mut().unwrap().state = cluster_state.snapshot(&KeyValue::default().snapshot());
     let config = Config { partitioning: Some(Partitioning::default()), ..config() };
     let node = Node::start(config, Seed::new(1), disk, KeyValue::default(), Instant::ORIGIN).unwrap();
     let mut node = elected(node);

@@ -155,34 +155,36 @@ fn only_the_leader_of_a_partition_changes_its_in_sync_replicas() {
 
 /// The disk of node 1, whose snapshot says that it leads a partition, and that node 2 is there and not in sync.
 fn formed_with_a_topic() -> Durable {
-    let mut ledger = ClusterState::default();
+    let mut cluster_state = ClusterState::default();
     let mut index = LogIndex::new(1);
-    let mut run = |ledger: &mut ClusterState, command: Command| {
+    let mut run = |cluster_state: &mut ClusterState, command: Command| {
         index = index.next();
         let at = Position { index, term: Term::new(1) };
         let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-        let Applied::Metadata(ordered) = ledger.apply(at, &entry, |_| unreachable!()) else { unreachable!() };
+        let Applied::Metadata(ordered) = cluster_state.apply(at, &entry, |_| unreachable!()) else {
+            unreachable!()
+        };
         ordered.answer.unwrap()
     };
     let blank = leader();
     for node in [1, 2] {
         let registration = Registration { node: id(node), known: None, ..registration(&blank.cx).unwrap() };
-        let Outcome::Registered(epoch) = run(&mut ledger, Command::RegisterNode(registration)) else {
+        let Outcome::Registered(epoch) = run(&mut cluster_state, Command::RegisterNode(registration)) else {
             panic!()
         };
         let seen = LogIndex::new(epoch.value());
-        run(&mut ledger, Command::UnfenceNode { node: id(node), epoch, seen, applied: seen });
+        run(&mut cluster_state, Command::UnfenceNode { node: id(node), epoch, seen, applied: seen });
     }
-    run(&mut ledger, topic(&[id(1), id(2)]));
-    let record = ledger.metadata().node(id(2)).unwrap().clone();
+    run(&mut cluster_state, topic(&[id(1), id(2)]));
+    let record = cluster_state.metadata().node(id(2)).unwrap().clone();
     let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Dead);
-    run(&mut ledger, Command::FenceNode { node: id(2), epoch, seen, reason });
-    let seen = ledger.metadata().node(id(2)).unwrap().changed;
+    run(&mut cluster_state, Command::FenceNode { node: id(2), epoch, seen, reason });
+    let seen = cluster_state.metadata().node(id(2)).unwrap().changed;
     let unfence = Command::UnfenceNode { node: id(2), epoch, seen, applied: seen };
-    run(&mut ledger, unfence);
+    run(&mut cluster_state, unfence);
     let mut durable = formed();
     if let Some(snapshot) = &mut durable.snapshot {
-        snapshot.state = ledger.snapshot(&KeyValue::default().snapshot());
+        snapshot.state = cluster_state.snapshot(&KeyValue::default().snapshot());
     }
     durable
 }

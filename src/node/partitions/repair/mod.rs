@@ -143,7 +143,9 @@ impl Repair {
             self.damaged.insert(partition, offsets);
         }
         if self.attempt.is_none() {
-            (self.due, self.cursor, self.pause) = (Some(cx.now), None, Duration::ZERO);
+            self.due = Some(cx.now);
+            self.cursor = None;
+            self.pause = Duration::ZERO;
         }
     }
 
@@ -161,7 +163,8 @@ impl Repair {
                 self.task = Some(Upkeep::Repair { partition: source.partition, batches });
                 self.running = Some(Running::Repair(source));
             } else if self.scrub.due.take_if(|due| *due <= cx.now).is_some() {
-                (self.task, self.running) = (Some(Upkeep::Scrub), Some(Running::Scrub));
+                self.task = Some(Upkeep::Scrub);
+                self.running = Some(Running::Scrub);
             }
         }
         if let (Some(_), Some(replicas)) = (self.due.take_if(|due| *due <= cx.now), replicas) {
@@ -187,7 +190,8 @@ impl Repair {
         let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
         let request =
             RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
-        (attempt.asked, self.due) = (attempt.left.pop(), Some(cx.now + TIMEOUT));
+        attempt.asked = attempt.left.pop();
+        self.due = Some(cx.now + TIMEOUT);
         match attempt.asked.filter(|node| *node != cx.config.id) {
             Some(node) => cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request))),
             None => self.serve(cx, replicas, cx.config.id, request),
@@ -201,7 +205,8 @@ impl Repair {
             self.due = (self.damaged.len() > 0).then(|| cx.now + self.pause);
             return None;
         };
-        (self.cursor, self.due) = (Some((partition, offsets.end)), Some(cx.now + SKIP_PAUSE));
+        self.cursor = Some((partition, offsets.end));
+        self.due = Some(cx.now + SKIP_PAUSE);
         let Some(replica) = replicas.replica(partition) else {
             if !replicas.has_log(partition) {
                 self.damaged.remove(partition, offsets);
@@ -292,7 +297,8 @@ impl Repair {
         batches.truncate(batches.iter().take_while(is_usable).count());
         match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
             Some(offsets) => {
-                (self.copy, self.due) = (Some((Source { partition, offsets, from }, batches)), None)
+                self.copy = Some((Source { partition, offsets, from }, batches));
+                self.due = None;
             }
             None => self.give_up(cx, from, request),
         }
@@ -309,8 +315,10 @@ impl Repair {
 
     /// Notes that these offsets are readable, and continues after them.
     fn close(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
-        (self.cursor, self.attempt) = (Some((partition, offsets.end)), None);
-        (self.due, self.pause) = (Some(cx.now), Duration::ZERO);
+        self.cursor = Some((partition, offsets.end));
+        self.attempt = None;
+        self.due = Some(cx.now);
+        self.pause = Duration::ZERO;
         self.damaged.remove(partition, offsets);
     }
 
@@ -327,10 +335,9 @@ impl Repair {
                         format!("{what} are damaged; the log goes on at offset {end}; check the disk"),
                     );
                 }
-                found
-                    .damaged
-                    .into_iter()
-                    .for_each(|(partition, offsets)| self.note_damage(cx, partition, offsets));
+                for (partition, offsets) in found.damaged {
+                    self.note_damage(cx, partition, offsets);
+                }
                 return found.wants_snapshot;
             }
             (Some(Running::Scrub), UpkeepResult::Repaired(_) | UpkeepResult::Declined) => {
@@ -344,7 +351,8 @@ impl Repair {
                 }
             }
             (Some(Running::Repair(_)), UpkeepResult::Scrubbed(_) | UpkeepResult::Declined) => {
-                (self.attempt, self.due) = (None, Some(cx.now + PAUSES[1]));
+                self.attempt = None;
+                self.due = Some(cx.now + PAUSES[1]);
             }
             (None, _) => {}
         }

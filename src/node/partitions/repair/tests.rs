@@ -24,7 +24,9 @@ struct World {
 impl World {
     fn new() -> World {
         let mut cluster = Cluster::new(3, Limits::default(), ());
-        (1..=3).for_each(|node| start(&mut cluster, node));
+        for node in 1..=3 {
+            start(&mut cluster, node);
+        }
         cluster.pass(Duration::from_secs(20));
         let (name, recovery, retention) = ("orders".to_owned(), Recovery::Manual, Retention::default());
         let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention };
@@ -110,8 +112,12 @@ fn repair_waits_for_the_only_replica_with_a_copy() {
 #[test]
 fn records_without_any_copy_do_not_delay_the_repair_of_others() {
     let mut world = World::new();
-    (1..=3).for_each(|node| world.cluster.disk(node).damaged.push((world.partition, Offset::new(1))));
-    [1, 4].into_iter().for_each(|offset| world.reveal_damage(1, offset));
+    for node in 1..=3 {
+        world.cluster.disk(node).damaged.push((world.partition, Offset::new(1)));
+    }
+    for offset in [1, 4] {
+        world.reveal_damage(1, offset);
+    }
     world.pass(5);
     assert_eq!(world.counts(), [(1, 1), (1, 0), (1, 0)]);
 }
@@ -119,7 +125,9 @@ fn records_without_any_copy_do_not_delay_the_repair_of_others() {
 #[test]
 fn transient_read_error_is_forgotten_without_other_replicas() {
     let mut world = World::new();
-    [2, 3].into_iter().for_each(|node| drop(world.cluster.stop(node)));
+    for node in [2, 3] {
+        drop(world.cluster.stop(node));
+    }
     world.reveal_damage(1, 2);
     assert_eq!(world.counts(), [(1, 0)]);
     world.cluster.disk(1).damaged.clear();
@@ -133,7 +141,9 @@ fn copy_of_another_epoch_or_with_a_wrong_checksum_is_not_installed() {
     let (partition, from) = (world.partition, Offset::new(2));
     let sound =
         world.cluster.disk(1).records.read(&Read { partition, from, until: from, bytes: 0 }).remove(0);
-    [2, 3].into_iter().for_each(|node| drop(world.cluster.stop(node)));
+    for node in [2, 3] {
+        drop(world.cluster.stop(node));
+    }
     world.reveal_damage(1, 2);
     let copies = [
         (Batch { epoch: sound.epoch.next(), ..sound.clone() }, (1, 0)),

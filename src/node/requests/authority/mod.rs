@@ -77,7 +77,7 @@ impl Rank {
             NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) => Rank::Member,
             NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
-            NodeRequest::Enroll(order) => match order {
+            NodeRequest::Enroll(request) => match request {
                 EnrollmentRequest::Admit(_)
                 | EnrollmentRequest::AdmitProved(..)
                 | EnrollmentRequest::Uncertified

@@ -37,10 +37,10 @@ impl LoggedPolicy {
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
         for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
             self.is_in_use |= Stamp::is_in(entry);
-            let note = ControlEntry::read(entry);
-            if let Some(ControlEntry::Access(change)) = note {
+            let control = ControlEntry::read(entry);
+            if let Some(ControlEntry::Access(change)) = control {
                 self.append(index, *change);
-            } else if let Some(ControlEntry::InForce(_)) = note {
+            } else if let Some(ControlEntry::InForce(_)) = control {
                 self.activation = self.activation.max(index);
             }
         }
@@ -71,8 +71,11 @@ impl LoggedPolicy {
     /// Starts again from the policy at an applied index.
     pub(in crate::node) fn begin_with(&mut self, applied: &Policy, at: LogIndex) {
         self.pending = self.pending.split_off(&at.next());
-        (self.policy, self.revision) = (applied.clone(), self.revision + 1);
-        self.pending.values().for_each(|change| self.policy.apply(change));
+        self.policy = applied.clone();
+        self.revision += 1;
+        for change in self.pending.values() {
+            self.policy.apply(change);
+        }
     }
 
     /// Returns the sender of a request that has arrived with this role.

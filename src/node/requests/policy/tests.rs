@@ -64,7 +64,11 @@ fn at_once(cluster: &mut Cluster<KeyValue>, node: u64, requests: Vec<(&str, Requ
         [Input::sender(sender(name)), cluster.request(sender(name).principal.role(), request)]
     });
     let inputs: Vec<Input> = inputs.collect();
-    cluster.step(node, |node, now| inputs.into_iter().for_each(|input| node.handle(now, input)));
+    cluster.step(node, |node, now| {
+        for input in inputs {
+            node.handle(now, input);
+        }
+    });
     cluster.pass(SECOND);
     cluster.replies.sort_by_key(|(id, _)| *id);
     cluster.replies.drain(..).map(|(_, reply)| reply).collect()
@@ -168,17 +172,25 @@ fn the_policy_and_the_owners_of_sessions_survive_a_snapshot_and_a_recovery() {
     let open = Request::Propose(Proposal::Open { lifetime: SECOND * 3600 });
     let Reply::Opened { session } = ask(&mut cluster, 1, "shop.client", open) else { panic!("no session") };
     change(&mut cluster, "operator", revoke("gone.client")).unwrap();
-    (1..=3).for_each(|node| drop(ask(&mut cluster, node, "operator", Request::snapshot())));
+    for node in 1..=3 {
+        drop(ask(&mut cluster, node, "operator", Request::snapshot()));
+    }
     change(&mut cluster, "operator", restrict("client", "public/")).unwrap();
-    (1..=3).for_each(|node| drop(cluster.stop(node)));
-    (1..=3).for_each(|node| cluster.start(node, KeyValue::default()).unwrap());
+    for node in 1..=3 {
+        drop(cluster.stop(node));
+    }
+    for node in 1..=3 {
+        cluster.start(node, KeyValue::default()).unwrap();
+    }
     cluster.pass(SECOND * 5);
     let ticket = Ticket { session, number: 1, oldest: 0 };
     let renewal = Request::Propose(Proposal::Once { ticket, command: Bytes::new() });
     assert!(matches!(ask(&mut cluster, 1, "shop.client", renewal.clone()), Reply::Done { .. }));
     assert!(is_denied(&ask(&mut cluster, 1, "operator", renewal)));
 
-    (1..=3).for_each(|node| drop(cluster.stop(node)));
+    for node in 1..=3 {
+        drop(cluster.stop(node));
+    }
     let recovery = cluster.disk(1).durable.survive(id(1)).unwrap();
     cluster.disk(1).durable.apply(&recovery.batch);
     cluster.start(1, KeyValue::default()).unwrap();

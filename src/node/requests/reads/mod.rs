@@ -27,7 +27,7 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::{CallId, Rejection};
-use crate::raft::{self, Role};
+use crate::raft::Role;
 
 /// Factor of the longest election timeout for which a confirmed read waits until its index is applied.
 ///
@@ -186,7 +186,9 @@ impl Reads {
             match reader {
                 Reader::Caller(id, query) => reads.push((id, query)),
                 Reader::Node(node, call) => {
-                    cx.raft.iter_mut().for_each(raft::Raft::hasten_announcement);
+                    if let Some(raft) = &mut cx.raft {
+                        raft.hasten_announcement();
+                    }
                     cx.send_to(node, PeerMessage::ReadIndexAt { call, index: Some(index) });
                 }
             }

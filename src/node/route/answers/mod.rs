@@ -14,7 +14,7 @@ use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
-use crate::node::requests::replies::ReadRequest;
+use crate::node::requests::replies::{Backlog, ReadRequest};
 use crate::node::{Event, Node, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
@@ -51,13 +51,14 @@ impl<S: StateMachine> Node<S> {
         if self.cx.raft.is_none() && !matches!(question, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
-        let State { reads, metadata_cache, executor, fetch, .. } = &self.state;
-        if fetch.progress().is_some() && matches!(question, ReadRequest::State(..)) {
+        let State { reads, metadata_cache, executor, state_transfer, .. } = &self.state;
+        if state_transfer.progress().is_some() && matches!(question, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
-        let (inquiries, bytes) = executor.waiting();
-        let elsewhere =
-            (reads.waiting() + metadata_cache.readers.len() + inquiries, reads.waiting_bytes() + bytes);
+        let elsewhere = Backlog {
+            requests: reads.waiting() + metadata_cache.readers.len() + executor.waiting().requests,
+            bytes: reads.waiting_bytes() + executor.waiting().bytes,
+        };
         self.cx
             .replies
             .has_room(question, elsewhere, &self.cx.config.limits)
@@ -86,7 +87,7 @@ impl<S: StateMachine> Node<S> {
         let Some((id, question)) = self.cx.replies.take() else { return false };
         let reply = match question {
             ReadRequest::State(query) => {
-                self.inquire(id, ReadOnlyCall::Query(query));
+                self.call_read_only(id, ReadOnlyCall::Query(query));
                 return true;
             }
             ReadRequest::Policy => self.cx.node_reply(&NodeReply::Policy(self.cx.cluster_state.policy())),
@@ -118,9 +119,9 @@ impl<S: StateMachine> Node<S> {
         QueryContext { index, time, version, ..QueryContext::default() }
     }
 
-    /// Checks an inquiry that is about to run on the applied state. Returns `false` if it was rejected.
-    pub(super) fn permit_inquiry(&mut self, id: RequestId, inquiry: &ReadOnlyCall) -> bool {
-        let ReadOnlyCall::Query(query) = inquiry else { return true };
+    /// Checks a read-only call that is about to run on the applied state. Returns `false` if it was rejected.
+    pub(super) fn permit_read_only_call(&mut self, id: RequestId, call: &ReadOnlyCall) -> bool {
+        let ReadOnlyCall::Query(query) = call else { return true };
         let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Query(query))
         };
@@ -128,18 +129,18 @@ impl<S: StateMachine> Node<S> {
         checked.map_err(|rejection| self.cx.refuse_request(id, rejection)).is_ok()
     }
 
-    /// Answers an inquiry with the state machine, or with what the executor has found.
-    pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: ReadOnlyCall) {
-        let query = match inquiry {
+    /// Answers a read-only call with the state machine, or with what the executor has found.
+    pub(super) fn answer_read_only_call(&mut self, id: RequestId, call: ReadOnlyCall) {
+        let query = match call {
             ReadOnlyCall::Query(query) => query,
             ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
         let context = query.within(self.query_context());
-        let reply = match self.host.query((id, &query), &context, self.state.control.has_helper) {
+        let reply = match self.host.query(id, &query, &context, self.state.control.driver_runs_jobs) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
             QueryOutcome::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
             QueryOutcome::Later(frozen) => return self.begin_frozen_query(id, frozen),
-            QueryOutcome::Panicked(reason) => self.reject_panicked(reason),
+            QueryOutcome::Panicked(panic) => self.reject_panicked(panic.message),
         };
         self.send_answer(id, reply);
     }
@@ -159,8 +160,8 @@ impl<S: StateMachine> Node<S> {
         self.cx.jobs.background.push_back(Work::on_copy(not_run, move || {
             let outcome = match catch_panic(|| frozen.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
-                Ok(Err(error)) => FrozenOutcome::Failed(error),
-                Err(message) => FrozenOutcome::Panicked(message),
+                Ok(Err(error)) => FrozenOutcome::Failed(error.message),
+                Err(panic) => FrozenOutcome::Panicked(panic.message),
             };
             JobResult::FrozenQuery { job, outcome }
         }));

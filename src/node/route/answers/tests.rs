@@ -56,7 +56,9 @@ fn assert_answered(replies: &[(u64, Reply)], numbers: core::ops::Range<u64>) {
 #[test]
 fn large_replies_are_produced_in_order_within_per_turn_byte_budget() {
     let mut node = with_long_value(3 * VALUE_BYTES);
-    (10..20).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..20 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     assert_answered(&replies(settle(&mut node)), 10..13);
     assert!(settle(&mut node).is_empty(), "the turn is over");
     for first in [13, 16] {
@@ -72,7 +74,9 @@ fn large_replies_are_produced_in_order_within_per_turn_byte_budget() {
 #[test]
 fn each_turn_produces_at_least_one_reply() {
     let mut node = with_long_value(0);
-    (10..12).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..12 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     assert_answered(&replies(settle(&mut node)), 10..11);
     node.handle_timeout(node.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
@@ -81,7 +85,9 @@ fn each_turn_produces_at_least_one_reply() {
 #[test]
 fn reply_is_produced_only_after_earlier_outputs_are_polled() {
     let mut node = with_long_value(usize::MAX);
-    (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..13 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     for number in 10..13 {
         assert!(node.cx.outputs.is_empty(), "an answer is made when the driver takes it");
         assert_answered(&replies(node.poll().into_iter().collect()), number..number + 1);
@@ -92,7 +98,9 @@ fn reply_is_produced_only_after_earlier_outputs_are_polled() {
 fn small_replies_are_produced_in_batches_and_none_is_lost() {
     let mut node = with_long_value(usize::MAX);
     let last = 10 + 2 * to_u64(ANSWERS_AT_ONCE);
-    (10..=last).for_each(|number| ask(&mut node, number, Request::QueryStale { query: "absent".into() }));
+    for number in 10..=last {
+        ask(&mut node, number, Request::QueryStale { query: "absent".into() });
+    }
     let first = node.poll();
     assert_eq!(node.cx.outputs.len(), ANSWERS_AT_ONCE - 1, "the others of the first few are there already");
     let all = replies(first.into_iter().chain(settle(&mut node)).collect());
@@ -107,7 +115,9 @@ fn context_of(body: &Body) -> Option<Bytes> {
 #[test]
 fn confirmed_reads_obey_per_turn_budget() {
     let mut node = with_long_value(VALUE_BYTES);
-    (10..13).for_each(|number| ask(&mut node, number, Request::Query { query: get() }));
+    for number in 10..13 {
+        ask(&mut node, number, Request::Query { query: get() });
+    }
     let asked = settle(&mut node);
     let context = asked.iter().find_map(|output| {
         let Output::Send { message: Message::Raft(message), .. } = output else { return None };
@@ -126,7 +136,9 @@ fn queries_beyond_limits_are_rejected_as_busy() {
     let mut node = with_long_value(1);
     node.cx.config.limits.reads_max = 3;
     // One is answered before the next is asked for.
-    (10..14).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..14 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     assert_eq!(replies(settle(&mut node))[0], (13, Reply::Rejected(Rejection::Busy)));
     let mut node = with_long_value(1);
     node.cx.config.limits.reads_bytes_max = 2 * get().len();
@@ -142,7 +154,9 @@ fn queries_beyond_limits_are_rejected_as_busy() {
 fn command_replies_beyond_per_turn_budget_become_unknown() {
     let mut node = with_long_value(usize::MAX);
     let get = Command::Get { key: "k".into() }.encode();
-    (10..210).for_each(|number| ask(&mut node, number, Request::Propose(Proposal::Command(get.clone()))));
+    for number in 10..210 {
+        ask(&mut node, number, Request::Propose(Proposal::Command(get.clone())));
+    }
     settle(&mut node);
     hear(&mut node, 2, Body::AppendAccepted { index: LogIndex::new(203), commit: LogIndex::new(3) });
     let told = replies(settle(&mut node));
@@ -157,7 +171,9 @@ fn command_replies_beyond_per_turn_budget_become_unknown() {
 fn status_requests_are_answered_first() {
     let mut node = with_long_value(1);
     node.cx.config.limits.reads_max = 3;
-    (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..13 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     ask(&mut node, 13, Request::Status);
     let told = replies(settle(&mut node));
     assert!(matches!(told[..], [(13, Reply::Status(_))]), "{told:?}");
@@ -244,7 +260,9 @@ fn grow_again(node: &mut Node<KeyValue>) {
 #[test]
 fn halting_node_rejects_queued_queries() {
     let mut node = with_long_value(1);
-    (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
+    for number in 10..13 {
+        ask(&mut node, number, Request::QueryStale { query: get() });
+    }
     settle(&mut node);
     let reason = "the disk is gone".to_owned();
     node.handle(node.cx.now, Input::WriteFailed { id: WriteId::default(), reason });

@@ -65,7 +65,9 @@ fn machine() -> Machine {
 
 fn after(commands: &[Command]) -> Cluster<Machine> {
     let mut cluster = Cluster::form(vec![machine()]);
-    commands.iter().for_each(|command| execute(&mut cluster, *command));
+    for command in commands.iter() {
+        execute(&mut cluster, *command);
+    }
     cluster
 }
 

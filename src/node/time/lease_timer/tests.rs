@@ -77,7 +77,9 @@ fn session_expiry_appends_exactly_one_entry() {
 #[test]
 fn mass_session_expiry_is_split_across_entries() {
     let mut node = leader(LEASES);
-    (0..2 * ENDED_AT_ONCE + 1).for_each(|_| open_session(&mut node));
+    for _ in 0..2 * ENDED_AT_ONCE + 1 {
+        open_session(&mut node);
+    }
     let (sessions, last) = progress(&node);
     assert_eq!(sessions, 2 * ENDED_AT_ONCE + 1);
     pass(&mut node, LIFETIME + Duration::from_secs(1), store);

@@ -91,7 +91,8 @@ impl Registrations {
         let patience = cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR;
         let waited = self.began.map(|began| cx.now.saturating_since(began));
         if waited.is_none_or(|waited| waited > patience * REGISTRATION_RETRY_FACTOR) {
-            (self.began, self.asked) = (Some(cx.now), None);
+            self.began = Some(cx.now);
+            self.asked = None;
         } else if waited.is_some_and(|waited| waited > patience) {
             return rejection;
         }

@@ -23,10 +23,10 @@ use crate::raft::{Body, Position, Role};
 
 const RAISE: Command = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
 
-fn order(ledger: &mut ClusterState, index: u64, command: Command) {
+fn order(cluster_state: &mut ClusterState, index: u64, command: Command) {
     let at = Position { index: LogIndex::new(index), term: Term::new(1) };
     let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-    let applied = ledger.apply(at, &entry, |_| unreachable!("it is for the metadata"));
+    let applied = cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
     assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok()));
 }
 
@@ -44,36 +44,36 @@ fn registration(node: u64) -> Command {
 
 /// What is replicated once all nodes have said what they understand.
 fn registered() -> ClusterState {
-    let mut ledger = ClusterState::default();
-    order(&mut ledger, 1, registration(1));
-    order(&mut ledger, 2, registration(2));
-    ledger
+    let mut cluster_state = ClusterState::default();
+    order(&mut cluster_state, 1, registration(1));
+    order(&mut cluster_state, 2, registration(2));
+    cluster_state
 }
 
 fn raised() -> ClusterState {
-    let mut ledger = registered();
-    order(&mut ledger, 3, RAISE);
-    ledger
+    let mut cluster_state = registered();
+    order(&mut cluster_state, 3, RAISE);
+    cluster_state
 }
 
 /// The disk of node 1 of two, with a snapshot of that.
-fn disk(ledger: &ClusterState) -> Durable {
+fn disk(cluster_state: &ClusterState) -> Durable {
     let mut durable = formed();
     let snapshot = durable.snapshot.as_mut().unwrap();
-    snapshot.state = ledger.snapshot(&KeyValue::default().snapshot());
+    snapshot.state = cluster_state.snapshot(&KeyValue::default().snapshot());
     durable
 }
 
-fn start(features: u16, ledger: &ClusterState) -> Result<Node<KeyValue>, StartError> {
+fn start(features: u16, cluster_state: &ClusterState) -> Result<Node<KeyValue>, StartError> {
     let partitioning = Partitioning { features, ..Partitioning::default() };
     let config = Config { partitioning: Some(partitioning), ..config() };
-    Node::start(config, Seed::new(1), disk(ledger), KeyValue::default(), Instant::ORIGIN)
+    Node::start(config, Seed::new(1), disk(cluster_state), KeyValue::default(), Instant::ORIGIN)
 }
 
 /// Node 1, which follows node 2, and was asked to pass on so many commands before it was drained. Returns what it tells
 /// the leader.
-fn passed_on(ledger: &ClusterState, commands: u64, length: usize) -> Vec<Message> {
-    let mut node = start(FEATURE_LEVEL, ledger).unwrap();
+fn passed_on(cluster_state: &ClusterState, commands: u64, length: usize) -> Vec<Message> {
+    let mut node = start(FEATURE_LEVEL, cluster_state).unwrap();
     settle(&mut node);
     hear(&mut node, 2, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
@@ -169,9 +169,9 @@ fn level_is_not_raised_while_a_member_is_unregistered() {
         node.handle(node.cx.now, Input::Request { id, from: Caller::Operator, request });
         replies(settle(node))
     };
-    let mut ledger = ClusterState::default();
-    order(&mut ledger, 1, registration(1));
-    let mut node = elected(start(FEATURE_LEVEL, &ledger).unwrap());
+    let mut cluster_state = ClusterState::default();
+    order(&mut cluster_state, 1, registration(1));
+    let mut node = elected(start(FEATURE_LEVEL, &cluster_state).unwrap());
     assert_eq!(raise(&mut node), [(7, Reply::Rejected(Rejection::Unregistered(id(2))))]);
     let mut node = elected(start(FEATURE_LEVEL, &registered()).unwrap());
     assert_eq!(raise(&mut node), [], "it is in the log");

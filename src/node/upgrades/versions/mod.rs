@@ -166,19 +166,20 @@ impl BinaryVersions {
         if self.known.len() >= NODES_MAX && !self.known.contains_key(&from) {
             return;
         }
-        if let Some(program) = self.known.get_mut(&from) {
+        if let Some(binary) = self.known.get_mut(&from) {
             // A node that was asked again may not have changed.
-            if program.rules == rules && initial.is_none_or(|initial| program.initial == Some(initial)) {
-                (program.boot, program.is_doubted) = (boot, false);
+            if binary.rules == rules && initial.is_none_or(|initial| binary.initial == Some(initial)) {
+                binary.boot = boot;
+                binary.is_doubted = false;
                 return;
             }
             // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
-            if program.boot > boot && !core::mem::replace(&mut program.is_doubted, true) {
+            if binary.boot > boot && !core::mem::replace(&mut binary.is_doubted, true) {
                 return self.send_introduction(cx, from, true);
             }
         }
-        let program = PeerBinary { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
-        self.known.insert(from, program);
+        let binary = PeerBinary { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
+        self.known.insert(from, binary);
         if cx.leads() {
             self.looks_at = cx.now;
         }
@@ -196,12 +197,12 @@ impl BinaryVersions {
     ) -> bool {
         let is_founder =
             matches!(message, PeerMessage::Formation(message) if message.standing().is_founding());
-        let Some(program) = self.known.get(&from) else {
+        let Some(binary) = self.known.get(&from) else {
             return is_founder && self.awaits_introduction(cx, from);
         };
         let is_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
         let differs =
-            !program.rules.is_same_machine(&self.own) || (is_founder && self.begins_otherwise(cx, program));
+            !binary.rules.is_same_machine(&self.own) || (is_founder && self.begins_otherwise(cx, binary));
         if !is_member || !differs {
             return false;
         }
@@ -209,12 +210,12 @@ impl BinaryVersions {
             // The other node is to learn why it gets no answer.
             cx.add_temporary_peer(from, address);
         }
-        let Some(program) = self.known.get_mut(&from) else { return false };
-        let is_news = program.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
-        program.ignored = Some(cx.now);
-        if program.asks_at <= cx.now {
+        let Some(binary) = self.known.get_mut(&from) else { return false };
+        let is_news = binary.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
+        binary.ignored = Some(cx.now);
+        if binary.asks_at <= cx.now {
             // The node may have been restarted with another binary, whose introduction was lost.
-            program.asks_at = cx.now + cx.election_timeout();
+            binary.asks_at = cx.now + cx.election_timeout();
             self.send_introduction(cx, from, true);
         }
         if is_news && cx.raft.is_some() {
@@ -238,10 +239,10 @@ impl BinaryVersions {
     }
 
     /// Returns whether another founder has another initial state. Binaries that lack version 1 may encode it differently.
-    fn begins_otherwise(&self, cx: &Context, program: &PeerBinary) -> bool {
+    fn begins_otherwise(&self, cx: &Context, binary: &PeerBinary) -> bool {
         let has_first = |rules: &Rules| rules.versions().contains(&1);
-        let is_comparable = program.rules == self.own || (has_first(&program.rules) && has_first(&self.own));
-        is_comparable && self.initial(cx).zip(program.initial).is_some_and(|(ours, theirs)| ours != theirs)
+        let is_comparable = binary.rules == self.own || (has_first(&binary.rules) && has_first(&self.own));
+        is_comparable && self.initial(cx).zip(binary.initial).is_some_and(|(ours, theirs)| ours != theirs)
     }
 
     fn report_other_machine(&self, cx: &mut Context) {
@@ -254,22 +255,22 @@ impl BinaryVersions {
     pub(in crate::node) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= MEMORY;
         // A node without a cluster waits for this one, which does not answer.
-        let is_problem = |program: &PeerBinary| {
-            !program.rules.is_same_machine(&self.own)
-                && (cx.raft.is_none() || program.ignored.is_some_and(is_recent))
+        let is_problem = |binary: &PeerBinary| {
+            !binary.rules.is_same_machine(&self.own)
+                && (cx.raft.is_none() || binary.ignored.is_some_and(is_recent))
         };
-        let Some((peer, program)) = self.known.iter().find(|(_, program)| is_problem(program)) else {
-            let (peer, _) = self.known.iter().find(|(_, program)| self.begins_otherwise(cx, program))?;
+        let Some((peer, binary)) = self.known.iter().find(|(_, binary)| is_problem(binary)) else {
+            let (peer, _) = self.known.iter().find(|(_, binary)| self.begins_otherwise(cx, binary))?;
             let reason = "the initial states of the two state machines differ: start all founders with the same state, \
                           and import data with commands";
             return Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() });
         };
-        let reason = OtherRules::between(&program.rules, &self.own).to_string();
+        let reason = OtherRules::between(&binary.rules, &self.own).to_string();
         Some(Refusal::NotTakenIn { peer: *peer, reason })
     }
 
     /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
-    pub(in crate::node) fn objection_to_program(
+    pub(in crate::node) fn objection_to_binary(
         &self,
         cx: &mut Context,
         node: NodeId,
@@ -277,15 +278,15 @@ impl BinaryVersions {
         if self.own.name().is_none() || cx.metadata().feature_level() < SESSIONS_END {
             return Some(Ok(()));
         }
-        let Some(program) = self.trusted(node) else {
+        let Some(binary) = self.trusted(node) else {
             self.send_introduction(cx, node, true);
             return None;
         };
         let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.ordered);
-        let verdict = if program.rules.is_same_machine(&self.own) {
-            in_force.try_for_each(|in_force| program.rules.check(in_force))
+        let verdict = if binary.rules.is_same_machine(&self.own) {
+            in_force.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
-            Err(OtherRules::between(&self.own, &program.rules))
+            Err(OtherRules::between(&self.own, &binary.rules))
         };
         if verdict.is_err() {
             // The node may have been restarted with another binary, whose introduction was lost.
@@ -328,11 +329,11 @@ impl BinaryVersions {
         if node == cx.config.id {
             return Some(&self.own);
         }
-        self.trusted(node).map(|program| &program.rules)
+        self.trusted(node).map(|binary| &binary.rules)
     }
 
     fn trusted(&self, node: NodeId) -> Option<&PeerBinary> {
-        self.known.get(&node).filter(|program| !program.is_doubted)
+        self.known.get(&node).filter(|binary| !binary.is_doubted)
     }
 
     /// Returns the members that are not known to support these rules.
@@ -411,7 +412,8 @@ impl Part for BinaryVersions {
 
     /// Forgets the version that this node appended during an earlier leadership.
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        (self.looks_at, self.ordered) = (cx.now, None);
+        self.looks_at = cx.now;
+        self.ordered = None;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Clusters whose nodes run other programs, or later versions of the same one.
+//! Clusters whose nodes run other binaries, or later versions of the same one.
 
 use bytes::Bytes;
 
@@ -63,10 +63,10 @@ fn in_force(cluster: &Cluster<List>, node: u64) -> Option<RulesInForce> {
     cluster.nodes[&node].machine_status().in_force
 }
 
-/// Replaces the program of a node.
-fn upgrade(cluster: &mut Cluster<List>, node: u64, program: List) {
+/// Replaces the binary of a node.
+fn upgrade(cluster: &mut Cluster<List>, node: u64, binary: List) {
     cluster.stop(node);
-    cluster.start(node, program).unwrap();
+    cluster.start(node, binary).unwrap();
     cluster.pass(Duration::from_secs(10));
 }
 
@@ -90,7 +90,7 @@ fn version_activates_when_last_member_supports_it() {
             ["a by 1", "b by 1", "b by 1", "raised to 2", "c by 2"]
         );
     }
-    // The earlier program cannot go on, and has not touched the folder.
+    // The earlier binary cannot go on, and has not touched the folder.
     cluster.stop(3);
     let refused = cluster.start(3, store(1)).unwrap_err();
     assert!(matches!(refused, StartError::OtherRules(OtherRules::Version { version: 2, .. })), "{refused}");
@@ -184,7 +184,9 @@ fn nodes_with_different_state_machines_do_not_form_a_cluster() {
 #[test]
 fn the_first_command_of_a_new_cluster_runs_under_the_latest_common_version() {
     let mut cluster = Cluster::new(3, crate::node::Limits::default(), ());
-    (1..).zip([5, 4, 5]).for_each(|(node, latest)| cluster.start(node, store(latest)).unwrap());
+    for (node, latest) in (1..).zip([5, 4, 5]) {
+        cluster.start(node, store(latest)).unwrap();
+    }
     let is_done = |cluster: &Cluster<List>| {
         cluster.replies.iter().any(|(_, reply)| matches!(reply, Reply::Done { .. }))
     };
@@ -217,7 +219,9 @@ fn a_corrected_node_is_admitted_although_its_new_disk_has_a_lower_boot_number() 
     let mut cluster = Cluster::form(vec![store(1)]);
     let wrong = || list(Rules::new("shop", 1..=1));
     cluster.start(2, wrong()).unwrap();
-    (0..3).for_each(|_| upgrade(&mut cluster, 2, wrong()));
+    for _ in 0..3 {
+        upgrade(&mut cluster, 2, wrong());
+    }
     cluster.stop(2);
     cluster.disks.remove(&2);
     cluster.start(2, store(1)).unwrap();

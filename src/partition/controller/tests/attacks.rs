@@ -58,7 +58,9 @@ fn controller_never_appends_to_operator_plan() {
     let own = world.review();
     assert!(own.iter().any(|command| matches!(command, Command::SubmitPlan { .. })));
     submit(&mut world, &changes);
-    own.into_iter().for_each(|command| drop(world.execute(command)));
+    for command in own {
+        drop(world.execute(command));
+    }
     world.pass(SECOND * 10);
     assert_eq!(world.metadata.plan().map(|plan| plan.changes.len()), Some(3));
     world.pass(SECOND * 120);
@@ -68,7 +70,8 @@ fn controller_never_appends_to_operator_plan() {
 #[test]
 fn a_single_heartbeat_does_not_unfence_a_node() {
     let mut world = World::new(3, 3);
-    (world.process(3).hint, world.process(3).speaks) = (None, false);
+    world.process(3).hint = None;
+    world.process(3).speaks = false;
     world.pass(SECOND * 32);
     assert!(!world.active().contains(&3));
     let beat = world.beat(3, 0, 1);

@@ -60,7 +60,9 @@ impl World {
             copies: true,
             is_braking: false,
         };
-        (1..=nodes).for_each(|node| world.arrive(node));
+        for node in 1..=nodes {
+            world.arrive(node);
+        }
         world.pass(SECOND * 2);
         assert_eq!(world.active().len(), to_usize(nodes), "all have come");
         if partitions > 0 {

@@ -90,17 +90,21 @@ fn heartbeating_node_is_not_fenced_regardless_of_gossip() {
 fn circuit_breaker_fences_one_node_at_a_time() {
     let mut world = World::new(10, 20);
     let before = world.log.len();
-    (6..=10).for_each(|node| world.die(node));
+    for node in 6..=10 {
+        world.die(node);
+    }
     // The controller is on the smaller side: what it proposes is never executed.
     let mut alone = World { log: Vec::new(), ..world };
     let mut asked = BTreeSet::new();
     for _ in 0..40 {
         alone.now = alone.now + TICK;
-        (1..=5).for_each(|node| {
+        for node in 1..=5 {
             let beat = alone.beat(node, 0, 1);
             alone.controller.hear(alone.now, beat, &alone.metadata);
-        });
-        alone.review().into_iter().for_each(|command| asked.extend(subject(&command)));
+        }
+        for command in alone.review() {
+            asked.extend(subject(&command));
+        }
     }
     assert_eq!(asked.len(), 1, "what it asks for may be carried out later, all of it: {asked:?}");
     assert!(alone.is_braking);

@@ -49,7 +49,9 @@ impl World {
     /// Nodes 1 to `nodes`, all active, and topic "t" of one partition on the first three, of which two must be in sync.
     fn new(nodes: u64) -> World {
         let mut world = World::default();
-        (1..=nodes).for_each(|node| world.arrive(node, 1));
+        for node in 1..=nodes {
+            world.arrive(node, 1);
+        }
         world.run(create("t", 3, 2, &[&[1, 2, 3]])).unwrap();
         world
     }
@@ -208,7 +210,9 @@ fn unclean_restart_revokes_eligibility() {
             world.unfence(node).unwrap();
         }
         world.run(create("t", 3, 2, &[&[1, 2, 3]])).unwrap();
-        (1..=3).for_each(|node| drop(world.fence(node)));
+        for node in 1..=3 {
+            drop(world.fence(node));
+        }
         assert_eq!(world.looks(), (None, vec![], vec![2, 3]), "1 was out when enough were in sync");
         let known = Some(world.epoch(3));
         let ended = known.filter(|_| ends);
@@ -277,7 +281,9 @@ fn reassignment_cannot_drop_all_complete_replicas() {
     let mut world = World::new(6);
     world.reassign(&[4, 5, 6]).unwrap();
     world.alter(&[1, 2, 3, 4, 5]).unwrap();
-    (1..=3).for_each(|node| drop(world.fence(node)));
+    for node in 1..=3 {
+        drop(world.fence(node));
+    }
     assert_eq!(world.looks(), (Some(4), vec![4, 5], vec![]));
     world.unfence(1).unwrap();
     assert_eq!(world.reassign(&[1, 2, 3]), Err(Refusal::NoneInSync));
@@ -417,7 +423,9 @@ fn lowering_min_isr_makes_no_replica_eligible() {
 #[test]
 fn lowering_min_isr_keeps_eligible_replicas_while_leaderless() {
     let mut world = World::new(3);
-    (1..=3).for_each(|node| drop(world.fence(node)));
+    for node in 1..=3 {
+        drop(world.fence(node));
+    }
     assert_eq!(world.looks(), (None, vec![], vec![2, 3]));
     let topic = world.place().topic;
     let fewer =
@@ -566,7 +574,9 @@ fn adding_partitions_and_raising_feature_level_are_compare_and_set() {
 #[test]
 fn metadata_at_partition_limit_fits_in_one_frame() {
     let mut world = World::default();
-    (1001..=1003).for_each(|node| world.arrive(node, 1));
+    for node in 1001..=1003 {
+        world.arrive(node, 1);
+    }
     let all = vec![&[1001, 1002, 1003][..]; PARTITIONS_ACCEPTED];
     world.metadata.apply(LogIndex::new(1000), &create("all", 3, 2, &all)).0.unwrap();
     assert!(codec::encode(&world.metadata).len() < FRAME_BYTES_MAX);

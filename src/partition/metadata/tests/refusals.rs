@@ -169,7 +169,10 @@ fn partition_commands_are_rejected_with_specific_reason() {
         (alter(&world, |a| a.node_epoch = NodeEpoch::new(0)), stale),
         (alter(&world, |a| a.partition = nowhere), Refusal::PartitionUnknown(nowhere)),
         (
-            alter(&world, |a| (a.leader, a.node_epoch) = (id(2), world.epoch(2))),
+            alter(&world, |a| {
+                a.leader = id(2);
+                a.node_epoch = world.epoch(2);
+            }),
             Refusal::LeaderStale { leader: Some(id(1)), epoch: LeaderEpoch::new(1) },
         ),
         (

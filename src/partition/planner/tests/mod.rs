@@ -57,7 +57,9 @@ fn settle(nodes: &[PlanNode], placements: &mut [Placement]) -> Plan {
 
 fn counts(placements: &[Placement], of: impl Fn(&Placement) -> Vec<NodeId>) -> Vec<(u64, usize)> {
     let mut counts = std::collections::BTreeMap::new();
-    placements.iter().flat_map(of).for_each(|node| *counts.entry(node.value()).or_insert(0) += 1);
+    for node in placements.iter().flat_map(of) {
+        *counts.entry(node.value()).or_insert(0) += 1;
+    }
     counts.into_iter().collect()
 }
 
@@ -240,11 +242,15 @@ fn replication_factor_change_drops_from_fullest_node_or_adds_replicas() {
     let mut placements = fresh(1, 60, 3);
     let all = nodes(6, |_, _| ());
     settle(&all, &mut placements);
-    placements.iter_mut().for_each(|placement| placement.factor = 2);
+    for placement in placements.iter_mut() {
+        placement.factor = 2;
+    }
     let planned = settle(&all, &mut placements);
     assert_eq!(planned.certificate.moves, 0);
     assert_eq!(replicas(&placements), (1..=6).map(|node| (node, 20)).collect::<Vec<_>>());
-    placements.iter_mut().for_each(|placement| placement.factor = 4);
+    for placement in placements.iter_mut() {
+        placement.factor = 4;
+    }
     let planned = settle(&all, &mut placements);
     assert_eq!(planned.certificate.moves, 120);
 }

@@ -66,7 +66,10 @@ fn scarce_capacity_goes_to_replica_that_violates_no_constraint() {
         let racks = ["a", "a", "b", "c", "d", "e"];
         in_rack(racks[to_usize(number - 1)], node);
         match number {
-            1 => (node.weight, node.capacity) = (1000, Some(1)),
+            1 => {
+                node.weight = 1000;
+                node.capacity = Some(1);
+            }
             2 => node.capacity = Some(2),
             6 => node.standing = PlanNodeState::Keeps,
             _ => node.weight = 1000,

@@ -8,7 +8,9 @@ impl World {
     /// Returns a world with exchanges, and three batches of two records.
     fn with_batches() -> World {
         let mut world = World::new(1, Settings::default());
-        world.hosts.values_mut().for_each(|host| host.replicas.note_cluster(Some(ClusterId::new(1))));
+        for host in world.hosts.values_mut() {
+            host.replicas.note_cluster(Some(ClusterId::new(1)));
+        }
         for _ in 0..3 {
             world.produce(1, 0, &["a", "b"]);
         }

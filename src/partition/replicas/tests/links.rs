@@ -43,7 +43,9 @@ impl SlowLink {
             self.transmitted = 0;
         }
         world.now = world.now + TICK;
-        world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
+        for host in world.hosts.values_mut() {
+            host.replicas.handle_timeout(world.now);
+        }
     }
 }
 
@@ -113,9 +115,15 @@ fn message_lost_during_recovery_costs_one_more_fetch_retry() {
         let (mut world, request) = after_lost_records();
         world.run();
         world.now = world.now + world.settings.wait_max;
-        world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
-        (0..steps).for_each(|_| _ = world.step());
-        NODES.into_iter().for_each(|node| _ = world.drain(id(node)));
+        for host in world.hosts.values_mut() {
+            host.replicas.handle_timeout(world.now);
+        }
+        for _ in 0..steps {
+            world.step();
+        }
+        for node in NODES {
+            world.drain(id(node));
+        }
         assert_eq!(world.messages.drain(..).count(), 2, "after {steps} steps");
         world.run();
         assert!(!world.replies.contains_key(&request), "after {steps} steps");
@@ -131,7 +139,9 @@ fn records_that_arrive_just_before_their_fetch_is_repeated_are_appended() {
     world.produce(1, 0, &["a"]);
     world.drain(id(1));
     world.now = world.now + world.settings.wait_max;
-    world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
+    for host in world.hosts.values_mut() {
+        host.replicas.handle_timeout(world.now);
+    }
     world.deliver();
     let follower = world.hosts[&id(2)].replicas.replica(world.partition(0)).unwrap();
     assert_eq!(follower.log().end, Offset::new(1));

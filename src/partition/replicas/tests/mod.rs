@@ -77,7 +77,9 @@ impl World {
             requests: 0,
             sent: 0,
         };
-        NODES.into_iter().for_each(|node| world.register(node));
+        for node in NODES {
+            world.register(node);
+        }
         let spec = TopicSpec::for_test("t", 3, 2);
         let assignment = |place: usize| (0..3).map(|next| id(NODES[(place + next) % 3])).collect();
         let assignments = (0..partitions).map(assignment).collect();
@@ -148,7 +150,8 @@ impl World {
     /// The process dies: what is not on the disk is gone.
     fn crash(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
-        (host.is_up, host.writing) = (false, None);
+        host.is_up = false;
+        host.writing = None;
         host.open.clear();
         self.fence(node);
     }
@@ -156,7 +159,8 @@ impl World {
     fn restart(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
         host.replicas = Replicas::start(id(node), self.settings, host.disk.stored());
-        (host.is_up, host.boot) = (true, host.boot + 1);
+        host.is_up = true;
+        host.boot += 1;
         self.register(node);
     }
 
@@ -203,7 +207,9 @@ impl World {
         }
         for host in self.hosts.values_mut().filter(|host| host.is_up) {
             if let Some((changes, marks)) = host.writing.take() {
-                changes.iter().for_each(|change| host.disk.apply(change));
+                for change in changes.iter() {
+                    host.disk.apply(change);
+                }
                 host.replicas.written(marks);
                 is_busy = true;
             }
@@ -318,10 +324,10 @@ fn acknowledged_records_are_on_every_disk() {
 #[test]
 fn idle_follower_fetches_periodically_and_gets_no_response() {
     let mut world = World::new(6, Settings::default());
-    (0..6).for_each(|number| {
+    for number in 0..6 {
         let leader = NODES[to_usize(number) % 3];
         world.produce(leader, number, &["a"]);
-    });
+    }
     world.sleep(5_000);
     let before = world.sent;
     world.sleep(10_000);
@@ -337,7 +343,9 @@ fn many_partitions_share_messages() {
     many.run();
     let (before_one, before_many) = (one.sent, many.sent);
     one.produce(1, 0, &["a"]);
-    [0, 3].into_iter().for_each(|number| _ = many.produce(1, number, &["a"]));
+    for number in [0, 3] {
+        many.produce(1, number, &["a"]);
+    }
     one.run();
     many.run();
     assert_eq!(one.sent - before_one, many.sent - before_many);
@@ -561,7 +569,9 @@ fn records_corrupted_in_transit_are_fetched_again() {
 fn topic_deletion_cost_is_proportional_to_deleted_partitions() {
     let mut world = World::new(8, Settings::default());
     for number in 0..8 {
-        (0..10).for_each(|_| _ = world.produce(NODES[to_usize(number % 3)], number, &["a"]));
+        for _ in 0..10 {
+            world.produce(NODES[to_usize(number % 3)], number, &["a"]);
+        }
     }
     world.run();
     let steps = |world: &World| world.hosts[&id(1)].replicas.tails.steps;

@@ -115,7 +115,9 @@ fn lagging_follower_catches_up_in_bounded_responses() {
     world.restart(3);
     let mut most = 0;
     loop {
-        NODES.map(id).into_iter().for_each(|node| _ = world.drain(node));
+        for node in NODES.map(id) {
+            world.drain(node);
+        }
         let records = |(_, to, message): &(NodeId, NodeId, Message)| match message {
             Message::Fetched(deliveries) if *to == id(3) => {
                 deliveries.iter().flat_map(|one| &one.records).count()

@@ -13,7 +13,9 @@ impl World {
     fn update_wall_clocks(&mut self) {
         let wall = WallSeconds(1000).plus(self.now.saturating_since(Instant::ORIGIN));
         let now = self.now;
-        self.hosts.values_mut().for_each(|host| host.replicas.note_wall_clock(now, wall));
+        for host in self.hosts.values_mut() {
+            host.replicas.note_wall_clock(now, wall);
+        }
     }
 
     /// So many seconds pass, in which the wall clock is told now and then.
@@ -225,12 +227,16 @@ impl World {
 fn followers_with_full_disks_trim_to_leader_log_start() {
     for (bytes, seconds, start) in [(Some(3 * BATCH), None, 7), (None, Some(50), 10)] {
         let mut world = world(10);
-        [2, 3].into_iter().for_each(|node| world.restart_with_full_disk(node));
+        for node in [2, 3] {
+            world.restart_with_full_disk(node);
+        }
         world.keep(bytes, seconds);
         world.pass(200);
         assert_eq!(world.starts(), [start; 3]);
         assert_eq!([2, 3].map(|node| world.take_deleted(node)), [start * BATCH; 2]);
-        [2, 3].into_iter().for_each(|node| world.note_disk(node, false));
+        for node in [2, 3] {
+            world.note_disk(node, false);
+        }
         world.sleep(1000);
         assert_eq!(world.in_sync(0), 3);
     }

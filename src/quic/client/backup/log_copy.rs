@@ -106,11 +106,14 @@ impl LogCopy {
             return Err("the leader has sent other records".to_owned());
         };
         if first < left.start && self.last.is_some() {
-            (self.last, self.matches_in) = (None, None);
+            self.last = None;
+            self.matches_in = None;
             return Err("a batch was repaired after a part of it was skipped".to_owned());
         }
         let end = last.end();
-        (self.left, self.last, self.time) = (Some(end..left.end), Some(last.epoch), self.time.max(last.time));
+        self.left = Some(end..left.end);
+        self.last = Some(last.epoch);
+        self.time = self.time.max(last.time);
         // The first batch of a log may be partly trimmed.
         let is_trimmed = first < left.start;
         let appends = batches.into_iter().map(What::Append);
@@ -134,11 +137,13 @@ impl LogCopy {
                 |_| matches!(found, ReadOutcome::Batches(batches) if batches.first().is_some_and(is_last)),
             );
         }
-        (self.left, self.matches_in) = (Some(next.unwrap_or(log.start)..until), Some(replicas.epoch));
+        self.left = Some(next.unwrap_or(log.start)..until);
+        self.matches_in = Some(replicas.epoch);
         if next.is_some() {
             return Ok(Vec::new());
         }
-        (self.last, self.lost) = (None, Vec::new());
+        self.last = None;
+        self.lost = Vec::new();
         Ok(vec![What::Restart(log.start)])
     }
 

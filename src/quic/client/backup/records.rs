@@ -66,7 +66,9 @@ pub(super) async fn copy(
     let (ready, running, stalled, deleted, gaps) = Default::default();
     let mut copying =
         RecordCopier { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
-    all.iter().for_each(|partition| copying.queue(LogCopy::new(*partition)));
+    for partition in all.iter() {
+        copying.queue(LogCopy::new(*partition));
+    }
     copying.run(output).await?;
     let RecordCopier { deleted, mut gaps, .. } = copying;
     topics.retain(|topic| !deleted.contains(topic));
@@ -93,7 +95,9 @@ impl RecordCopier<'_> {
                 sleep_until(refreshes_at).await;
                 self.metadata = self.client.metadata().await?.1;
                 refreshes_at = Instant::now() + REFRESH_INTERVAL;
-                core::mem::take(&mut self.stalled).into_iter().for_each(|copy| self.queue(copy));
+                for copy in core::mem::take(&mut self.stalled) {
+                    self.queue(copy);
+                }
                 continue;
             }
             let Some(ended) = self.running.join_next().await else { return Ok(()) };

@@ -47,7 +47,7 @@ struct Prefetch {
 /// Sends a read, which may wait for records beyond the client's timeout.
 pub(super) fn begin(target: &Target, expected: Expected, question: Question) -> LeaderRequest {
     let until = target.partitions.client().now() + patience(target, &question);
-    LeaderRequest::begin(target, expected, question, (until, Duration::MAX))
+    LeaderRequest::begin(target, expected, question, until, Duration::MAX)
 }
 
 /// Waits until a read has ended.
@@ -156,7 +156,8 @@ impl Fetcher {
             let request =
                 begin(target, Expected::partition(Some(route.partition)), range(from, until, bytes));
             self.ahead.push_back(Prefetch { request, until, memory });
-            (from, held) = (until, held + bytes);
+            from = until;
+            held += bytes;
         }
     }
 }

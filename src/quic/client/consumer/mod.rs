@@ -199,7 +199,9 @@ impl Consumer {
     /// Returns `None` and does nothing if the last read had any other result.
     pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
         let (discontinuity, reader) = self.stopped.take()?;
-        (self.reader, self.id, self.fetcher) = (reader, None, Fetcher::default());
+        self.reader = reader;
+        self.id = None;
+        self.fetcher = Fetcher::default();
         Some(discontinuity)
     }
 
@@ -207,8 +209,10 @@ impl Consumer {
     ///
     /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
     pub fn seek(&mut self, to: StartAt) {
-        (self.reader, self.id, self.stopped, self.fetcher) =
-            (Reader::new(to), None, None, Fetcher::default());
+        self.reader = Reader::new(to);
+        self.id = None;
+        self.stopped = None;
+        self.fetcher = Fetcher::default();
     }
 
     /// Returns the ID of the partition, once the consumer has read from it.
@@ -327,7 +331,7 @@ impl Consumer {
         }
         let (decoded, undecodable) = self.decode(&mut answer, decode);
         let mut reader = self.reader.clone();
-        let step = reader.advance((cluster, route.partition), route.epoch, &answer);
+        let step = reader.advance(cluster, route.partition, route.epoch, &answer);
         if let (ReaderStep::Records(_), Some(failure)) = (&step, undecodable) {
             return Err(failure);
         }
@@ -351,7 +355,7 @@ impl Consumer {
             }),
             ReaderStep::Refused(error) => Err(error.into()),
             ReaderStep::Stopped(discontinuity, reader) => {
-                self.stop((cluster, &route), answer.err(), discontinuity, reader).await.map(|()| None)
+                self.stop(cluster, &route, answer.err(), discontinuity, reader).await.map(|()| None)
             }
         }
     }
@@ -382,7 +386,8 @@ impl Consumer {
     /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
     async fn stop(
         &mut self,
-        source: (Option<ClusterId>, &Route),
+        cluster: Option<ClusterId>,
+        route: &Route,
         refusal: Option<PartitionRequestError>,
         discontinuity: Discontinuity,
         reader: Reader,
@@ -391,7 +396,9 @@ impl Consumer {
             Discontinuity::Deleted { start, .. } => {
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
-            Discontinuity::Differs { .. } | Discontinuity::Replaced if !self.is_current(source).await? => {
+            Discontinuity::Differs { .. } | Discontinuity::Replaced
+                if !self.is_current(cluster, route).await? =>
+            {
                 return Ok(());
             }
             Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
@@ -402,10 +409,7 @@ impl Consumer {
     }
 
     /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
-    async fn is_current(
-        &self,
-        (cluster, route): (Option<ClusterId>, &Route),
-    ) -> Result<bool, ConsumeFailure> {
+    async fn is_current(&self, cluster: Option<ClusterId>, route: &Route) -> Result<bool, ConsumeFailure> {
         self.refresh().await?;
         let is_same = |now: Route| (now.partition, now.epoch) == (route.partition, route.epoch);
         Ok(self.target.route().is_ok_and(is_same)

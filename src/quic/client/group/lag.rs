@@ -14,7 +14,7 @@ pub(super) struct Lags {
     shown: Gauge,
 }
 
-fn lag((next, end): (Offset, Offset)) -> u64 {
+fn lag(next: Offset, end: Offset) -> u64 {
     end.value().saturating_sub(next.value())
 }
 
@@ -43,11 +43,13 @@ impl Lags {
     }
 
     pub(super) fn clear(&mut self) {
-        Vec::from_iter(self.of.keys().copied()).into_iter().for_each(|number| self.remove(number));
+        for number in Vec::from_iter(self.of.keys().copied()) {
+            self.remove(number);
+        }
     }
 
     pub(super) fn all(&self) -> BTreeMap<u32, u64> {
-        self.of.iter().map(|(number, offsets)| (*number, lag(*offsets))).collect()
+        self.of.iter().map(|(number, (next, end))| (*number, lag(*next, *end))).collect()
     }
 
     fn set(&mut self, number: u32, offsets: Option<(Offset, Offset)>) {
@@ -55,7 +57,8 @@ impl Lags {
             Some(offsets) => self.of.insert(number, offsets),
             None => self.of.remove(&number),
         };
-        let [before, after] = [before, offsets].map(|it| saturating_u32(it.map_or(0, lag)));
+        let [before, after] =
+            [before, offsets].map(|it| saturating_u32(it.map_or(0, |(next, end)| lag(next, end))));
         self.shown.increment(f64::from(after) - f64::from(before));
     }
 }

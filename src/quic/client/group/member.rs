@@ -150,10 +150,14 @@ impl Session<'_> {
                 let _ = shared.news.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
-                self.readers.get(&number).iter().for_each(|(_, continues)| continues.notify_one())
+                if let Some((_, continues)) = self.readers.get(&number) {
+                    continues.notify_one();
+                }
             }
             GroupOutput::Stop(number) => {
-                self.readers.remove(&number).iter().for_each(|(task, _)| task.abort());
+                if let Some((task, _)) = self.readers.remove(&number) {
+                    task.abort();
+                }
                 let _ = shared.news.send(GroupEvent::Lost(number));
             }
             GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),

@@ -359,8 +359,8 @@ impl GroupConsumer {
             Some(Ok(records))
         });
         let records = next.await?;
-        (self.has_records, self.unfinished) =
-            (records.is_some(), records.as_ref().map(|it| it.position.offset()));
+        self.has_records = records.is_some();
+        self.unfinished = records.as_ref().map(|it| it.position.offset());
         Ok(records)
     }
 
@@ -380,7 +380,9 @@ impl GroupConsumer {
         let mut state = self.shared.state();
         state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
         self.unfinished.take_if(|end| *end <= offset);
-        state.member.iter_mut().for_each(|(group, _)| group.finish_before(self.shared.now(), offset));
+        if let Some((group, _)) = &mut state.member {
+            group.finish_before(self.shared.now(), offset);
+        }
         self.shared.wakes_task.notify_one();
     }
 

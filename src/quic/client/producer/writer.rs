@@ -176,7 +176,7 @@ impl Writer {
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
         let until = self.target.partitions.client().now() + left;
-        let request = LeaderRequest::begin(&self.target, Expected::default(), question, (until, timeout));
+        let request = LeaderRequest::begin(&self.target, Expected::default(), question, until, timeout);
         self.in_flight.push_back(InFlight { request, stamps, count, bytes, callers, _round: round });
     }
 

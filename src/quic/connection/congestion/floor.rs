@@ -48,7 +48,8 @@ impl Floor {
         now: Instant,
         bytes: u64,
         is_app_limited: bool,
-        (shortest, smoothed): (Duration, Duration),
+        shortest: Duration,
+        smoothed: Duration,
     ) {
         let (began, acknowledged) = self.round;
         if now > began + shortest {
@@ -62,7 +63,8 @@ impl Floor {
                 let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 8 < self.delivered);
                 self.margin = if is_freed { self.delivered } else { scale(self.delivered, queue, shortest) };
             }
-            (self.round, self.is_app_limited) = ((now, 0), false);
+            self.round = (now, 0);
+            self.is_app_limited = false;
         }
         self.round.1 += bytes;
         self.is_app_limited |= is_app_limited;
@@ -91,7 +93,7 @@ mod tests {
     fn after(floor: &mut Floor, rounds: u32, (bytes, is_app_limited): (u64, bool), queue_ms: u64) -> u64 {
         for _ in 0..rounds {
             let smoothed = SHORTEST + Duration::from_millis(queue_ms);
-            floor.acknowledge(floor.round.0 + ROUND, bytes, is_app_limited, (SHORTEST, smoothed));
+            floor.acknowledge(floor.round.0 + ROUND, bytes, is_app_limited, SHORTEST, smoothed);
         }
         floor.bytes() / 1000
     }

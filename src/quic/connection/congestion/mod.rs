@@ -53,7 +53,7 @@ impl Controller for Corrected {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.answered.get_or_insert(now);
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
-        self.floor.acknowledge(now, bytes, app_limited, (rtt.min(), rtt.get()));
+        self.floor.acknowledge(now, bytes, app_limited, rtt.min(), rtt.get());
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {

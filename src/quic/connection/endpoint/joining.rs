@@ -89,8 +89,8 @@ impl Endpoint {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
-        (tls.alpn_protocols, tls.send_tls13_tickets) =
-            ([INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into(), 0);
+        tls.alpn_protocols = [INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into();
+        tls.send_tls13_tickets = 0;
         let mut config = quinn::ServerConfig::new(
             Arc::new(QuicServerConfig::try_from(tls).ok()?),
             Arc::new(secrets(entropy).1),

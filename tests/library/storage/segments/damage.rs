@@ -189,7 +189,9 @@ fn a_damaged_payload_does_not_fail_a_start_without_a_checkpoint() {
 fn the_checkpoint_advances_past_a_damaged_payload() {
     let folder = short_log(|_| ());
     let (mut store, _) = resume(folder.path()).unwrap();
-    (3..COUNT).for_each(|number| store.write(&append(number)).unwrap());
+    for number in 3..COUNT {
+        store.write(&append(number)).unwrap();
+    }
     drop(store);
     let (mut store, read) = resume(folder.path()).unwrap();
     assert!(read <= 2, "{read} segments");
@@ -222,8 +224,10 @@ fn unsealed_entries_beside_a_damaged_payload_fail_a_start_until_a_snapshot_cover
 
 #[test]
 fn seal_confirms_the_vote_and_the_entries_beside_a_damaged_payload() {
-    let folder =
-        short_log(|write| (write.hard_state, write.entries) = (Some(hard_state(3, 3)), vec![entry(5, 2)]));
+    let folder = short_log(|write| {
+        write.hard_state = Some(hard_state(3, 3));
+        write.entries = vec![entry(5, 2)];
+    });
     let found = resume(folder.path()).unwrap().0.recover().unwrap();
     assert_eq!((found.hard_state, found.entries.last()), (hard_state(3, 3), Some(&entry(5, 2))));
 }
@@ -326,7 +330,9 @@ fn damage_that_reaches_beyond_a_payload_fails_a_start() {
     let payload = sound.windows(records.len()).position(|found| *found == records).unwrap();
     for at in payload - 32..=payload {
         let mut bytes = sound.clone();
-        bytes[at..at + 8].iter_mut().for_each(|byte| *byte ^= 0x11);
+        for byte in bytes[at..at + 8].iter_mut() {
+            *byte ^= 0x11;
+        }
         fs::write(&path, bytes).unwrap();
         assert_eq!(is_damaged(folder.path()), at < payload, "{} bytes before the payload", payload - at);
     }

@@ -20,7 +20,7 @@ use rivven_cluster::session::{Proposal, caller_in, command_in};
 use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::questions;
-use crate::cluster::workload::tenants::{PROGRAMS, TOPIC};
+use crate::cluster::workload::names::{PROGRAMS, TOPIC};
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
 #[derive(Clone, Default)]
@@ -72,14 +72,12 @@ impl Permissions {
     }
 
     /// Continues with the policy in the log of the only survivor.
-    pub fn goes_on_alone(&mut self, durable: &Durable) {
+    pub fn continues_alone(&mut self, durable: &Durable) {
         let at = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
         let mut model = self.model_at(at).0;
-        durable
-            .entries
-            .iter()
-            .filter_map(|entry| Change::in_entry(entry.command()?))
-            .for_each(|it| model.apply(&it));
+        for it in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
+            model.apply(&it);
+        }
         // A backup may be from before an earlier recovery, so the history stays.
         self.history.insert(self.known.next(), (model, self.requested.len()));
         (self.owners, self.claims) = Default::default();
@@ -92,7 +90,9 @@ impl Permissions {
     /// Returns why a node that knows this commit index has to refuse a request.
     fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
         let (mut model, settled) = self.model_at(commit.min(self.known));
-        self.requested[settled..].iter().for_each(|change| model.widen(change));
+        for change in self.requested[settled..].iter() {
+            model.widen(change);
+        }
         model.objection(sender, needs)
     }
 

@@ -8,7 +8,7 @@ use rivven_cluster::access::{Access, Change, Grant, Principal, Resource, Revocat
 use rivven_cluster::kv::{Command, Operation, Query, Range, Transaction};
 use rivven_cluster::wire::codec;
 
-use crate::cluster::workload::tenants::KEYS;
+use crate::cluster::workload::names::KEYS;
 
 /// A permission that a request needs.
 pub(super) type RequiredPermission = (Access, Resource, &'static str);
@@ -33,7 +33,9 @@ impl Model {
     pub(super) fn widen(&mut self, change: &Change) {
         match change {
             Change::Restrict(client, grants) => {
-                self.grants.get_mut(client).into_iter().for_each(|own| own.extend(grants.iter().cloned()));
+                if let Some(own) = self.grants.get_mut(client) {
+                    own.extend(grants.iter().cloned());
+                }
             }
             Change::Unrestrict(client) => _ = self.grants.remove(client),
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),

@@ -1,35 +1,11 @@
 //! (Ours) A backup of a running cluster has everything that was committed before it began, unless the cluster has deleted it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
-use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
-use rivven_cluster::partition::log::Logs;
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::partition::metadata::{Holding, Metadata};
 
 use super::Records;
+use super::restored::{CommittedAtStart, Restored};
 use crate::cluster::checkers::{Rule, Verdict, broken};
-
-/// A node that was restored from a backup and has started.
-pub struct Restored {
-    /// Its ID.
-    pub node: NodeId,
-    /// Last index of the backup.
-    pub last: LogIndex,
-    /// Its metadata.
-    pub metadata: Metadata,
-    /// Its partition logs.
-    pub logs: Logs<Bytes>,
-    /// Partitions that the backup has reported as incomplete.
-    pub gaps: BTreeSet<PartitionId>,
-}
-
-/// What was committed when a backup began.
-#[derive(Clone, Default)]
-pub(super) struct CommittedAtStart {
-    index: LogIndex,
-    ends: BTreeMap<PartitionId, Offset>,
-}
 
 impl Records {
     /// Records that a backup begins while the log is committed up to `index`.

@@ -10,7 +10,7 @@ use super::{Committed, Records};
 impl Records {
     /// Records that the cluster continues with `node` alone. The committed records that it has must stay; the others
     /// are lost.
-    pub fn goes_on_alone(&mut self, node: u64, logs: &Logs<()>) {
+    pub fn continues_alone(&mut self, node: u64, logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
             let log = logs.get(*id);
             if !log.is_some_and(|log| committed.keep_what_is_in(log)) {
@@ -22,7 +22,7 @@ impl Records {
         }
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
         self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
-        self.born.retain(|(id, _, _), _| logs.get(*id).is_some());
+        self.founded.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = BTreeMap::from([(node, logs.clone())]);
         self.judged.clear();
         self.checked.clear();
@@ -32,7 +32,7 @@ impl Records {
     }
 
     /// Records that all replicas are in sync, so that the earlier losses of disks no longer count.
-    pub fn is_whole(&mut self) {
+    pub fn note_whole(&mut self) {
         self.lost.clear();
     }
 

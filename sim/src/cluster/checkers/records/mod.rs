@@ -25,7 +25,7 @@ use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
-pub use self::backup::Restored;
+pub use self::restored::Restored;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::questions;
@@ -37,6 +37,7 @@ mod answers;
 mod backup;
 mod loss;
 mod moves;
+mod restored;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
 const PROVES_AFTER: u64 = 90;
@@ -50,7 +51,7 @@ pub struct Records {
     written: BTreeMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time of each write since the run began, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
-    born: BTreeMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
+    founded: BTreeMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent: BTreeMap<(PartitionId, ProducerId, u64), Duration>,
     /// Simulated time, if this world checks the age of records.
@@ -95,7 +96,7 @@ pub struct Records {
     /// Target of each reassignment, as each node with a replica last knew it.
     placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
-    owed: backup::CommittedAtStart,
+    owed: restored::CommittedAtStart,
 }
 
 /// What the checks of a replica depend on, apart from its log.
@@ -195,8 +196,9 @@ impl Records {
 
     /// Stops judging ages: a node's monotonic clock has jumped or drifted.
     pub fn clocks_are_uneven(&mut self) {
-        (self.are_clocks_uneven, self.now) = (true, None);
-        self.born.clear();
+        self.are_clocks_uneven = true;
+        self.now = None;
+        self.founded.clear();
     }
 
     /// Records that a process of `node` started with this durable state.
@@ -303,7 +305,7 @@ impl Records {
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
         let last = log.batches().filter(has_time).map(|batch| batch.first).max();
         for batch in log.batches().filter(|batch| Some(batch.first) > last) {
-            self.born.insert((id, batch.first, batch.epoch), None);
+            self.founded.insert((id, batch.first, batch.epoch), None);
         }
     }
 
@@ -326,8 +328,8 @@ impl Records {
                     format!("node {node} gives a batch of {id} a time far beyond its clock"),
                 );
             }
-            let born = Some(now).filter(|_| !is_by_new_clock);
-            let noted = self.born.entry((id, batch.first, batch.epoch)).or_insert(born);
+            let founded = Some(now).filter(|_| !is_by_new_clock);
+            let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
             if leads && is_by_new_clock {
                 // A follower that has later records may write the batch before its leader.
                 *noted = None;
@@ -452,13 +454,15 @@ impl Records {
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
             ));
         }
-        let born = |batch: &&Entry<()>| *self.born.get(&(id, batch.first, batch.epoch))?;
-        let age =
-            self.now.zip(dropped.iter().filter_map(born).max()).map(|(now, born)| now.saturating_sub(born));
+        let founded = |batch: &&Entry<()>| *self.founded.get(&(id, batch.first, batch.epoch))?;
+        let age = self
+            .now
+            .zip(dropped.iter().filter_map(founded).max())
+            .map(|(now, founded)| now.saturating_sub(founded));
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
         let left: u64 = log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
-        if self.retained.allows((node, id.topic), version, left, age) {
+        if self.retained.allows(node, id.topic, version, left, age) {
             return Ok(());
         }
         let wanted = replica.view().retention;

@@ -77,7 +77,9 @@ impl Model {
     /// Deletes the keys of a session that ends at an index.
     pub(super) fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
         let held: Vec<Bytes> = self.held_by(session).cloned().collect();
-        held.into_iter().for_each(|key| _ = self.set(at, key, None));
+        for key in held {
+            self.set(at, key, None);
+        }
     }
 
     fn entry(&self, key: &[u8]) -> Option<&Entry> {
@@ -135,7 +137,9 @@ impl Model {
             Operation::Delete(range) => {
                 let keys: Vec<Bytes> = self.keys_in(&range).map(|(key, _)| key.clone()).collect();
                 let count = keys.len();
-                keys.into_iter().for_each(|key| _ = self.set(applied.at, key, None));
+                for key in keys {
+                    self.set(applied.at, key, None);
+                }
                 Outcome::Deleted(to_u64(count))
             }
             Operation::Scan(scan) => {

@@ -11,14 +11,13 @@
 //! rivven_sim::storage_suite!(my_store, MyRig);
 //! ```
 
+mod rig;
 mod rigs;
 
 use bytes::Bytes;
 use rivven_cluster::driver::{Owner, Storage, StorageError};
 use rivven_cluster::formation::{FormationState, VoterSet};
-use rivven_cluster::id::{
-    LeaderEpoch, LogIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId, WriteId,
-};
+use rivven_cluster::id::{LeaderEpoch, LogIndex, Offset, PartitionId, ProducerId, Term, TopicId, WriteId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, Read, What};
 use rivven_cluster::partition::records::{self, Record};
@@ -28,63 +27,12 @@ use rivven_cluster::raft::{BIRTH, Entry, HardState, Membership, Position, Snapsh
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::WallSeconds;
 
+use self::rig::node;
+pub use self::rig::{Rig, owner};
 pub(crate) use self::rigs::SEGMENT_BYTES;
 pub use self::rigs::{RedbRig, SegmentRig};
 
 use crate::kit::runtime::choice::below;
-
-/// A test fixture that opens a store on a simulated disk and injects faults into that disk.
-pub trait Rig: Sized {
-    /// Type of the store.
-    type Store: Storage;
-
-    /// Creates an empty disk.
-    fn empty() -> Self;
-
-    /// Opens the store in a new process.
-    ///
-    /// # Errors
-    ///
-    /// Returns the store's error if it cannot be opened.
-    fn open(&self) -> Result<Self::Store, StorageError>;
-
-    /// Returns a new disk with the durable contents of this one.
-    fn copy(&self) -> Self;
-
-    /// Completes all pending disk operations. Synced data becomes durable; unsynced data can still be lost.
-    fn settle(&self);
-
-    /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
-    fn cuts(&self) -> usize;
-
-    /// Cuts the power at crash point `place`, one of those that [`cuts`](Rig::cuts) counts.
-    fn cut(&self, place: usize, random: &mut Stream);
-
-    /// Kills the process at crash point `place`. Its writes stay visible, but unsynced ones can still be lost.
-    ///
-    /// A disk without a page cache does not need this method.
-    fn kill(&self, place: usize, random: &mut Stream) {
-        self.cut(place, random);
-    }
-
-    /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
-    fn fail_next_sync(&self);
-
-    /// Makes a failed sync also evict its data from the page cache, as some file systems do.
-    fn drop_pages(&self) {}
-
-    /// Flips some stored bits.
-    fn rot(&self, random: &mut Stream);
-}
-
-/// Returns the owner of the store in all tests.
-pub fn owner() -> Owner {
-    Owner { cluster: "suite".parse().expect("a sound name"), node: node(1) }
-}
-
-fn node(id: u64) -> NodeId {
-    NodeId::new(id).expect("not 0")
-}
 
 /// An operation that a node performs on its store.
 #[derive(Clone, Debug)]
@@ -275,7 +223,9 @@ impl Life {
     pub fn done(&mut self, step: &Step) {
         if let Step::Write(batch) = step {
             self.durable.apply(batch);
-            batch.logs.iter().for_each(|change| self.records.apply(change));
+            for change in &batch.logs {
+                self.records.apply(change);
+            }
         }
     }
 }
@@ -331,7 +281,7 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
             let found = store.recover().expect("it was opened");
             assert!(found == before || found == after, "cut {place} of {step:?}: {found:?}");
             copy.settle();
-            goes_on(copy, store, &step, found == after, life.clone());
+            continues(copy, store, &step, found == after, life.clone());
         });
         life.done(&step);
     }
@@ -340,7 +290,7 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
 /// Repeats the operation that was interrupted, then continues with others.
 ///
 /// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
-fn goes_on<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
+fn continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
     let again = match step {
         Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
@@ -554,34 +504,46 @@ macro_rules! storage_suite {
 
             #[test]
             fn written_data_is_read_back() {
-                (1..=4).for_each(|seed| suite::reads_back::<$rig>(seed, 120));
+                for seed in 1..=4 {
+                    suite::reads_back::<$rig>(seed, 120);
+                }
             }
 
             #[test]
             fn batch_is_atomic_at_every_power_loss_point() {
-                (1..=3).for_each(|seed| suite::survives_every_cut::<$rig>(seed, 40));
+                for seed in 1..=3 {
+                    suite::survives_every_cut::<$rig>(seed, 40);
+                }
             }
 
             #[test]
             fn data_recovered_after_a_kill_survives_a_power_loss() {
-                (1..=3).for_each(|seed| suite::keeps_what_a_process_finds::<$rig>(seed, 40));
+                for seed in 1..=3 {
+                    suite::keeps_what_a_process_finds::<$rig>(seed, 40);
+                }
             }
 
             #[test]
             fn acknowledged_writes_survive_every_restart() {
-                (1..=10).for_each(suite::survives_its_ends::<$rig>);
+                for seed in 1..=10 {
+                    suite::survives_its_ends::<$rig>(seed);
+                }
             }
 
             #[test]
             fn failed_sync_is_reported_and_data_recovered_afterwards_is_durable() {
                 for drops_pages in [false, true] {
-                    (1..=5).for_each(|seed| suite::reports_a_failed_sync::<$rig>(seed, drops_pages));
+                    for seed in 1..=5 {
+                        suite::reports_a_failed_sync::<$rig>(seed, drops_pages);
+                    }
                 }
             }
 
             #[test]
             fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
-                (1..=3).for_each(|seed| suite::makes_nothing_up::<$rig>(seed, 40, 60));
+                for seed in 1..=3 {
+                    suite::makes_nothing_up::<$rig>(seed, 40, 60);
+                }
             }
         }
     };

@@ -12,9 +12,10 @@ use rivven_cluster::{Client, PartitionManager};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{FIRST_TOPIC, REPLICAS_MAX, create, create_large, draw_command};
+use super::commands::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::NEVER;
+use crate::cluster::workload::names::FIRST_TOPIC;
 use crate::cluster::workload::records::open_manager;
 use crate::cluster::workload::stage::{Actor, Phase};
 

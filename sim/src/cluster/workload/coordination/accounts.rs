@@ -85,7 +85,8 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
 
 impl Accountant<'_> {
     fn learn(&mut self, page: Page) {
-        (self.known, self.known_at) = (page.entries.into_iter().collect(), page.at);
+        self.known = page.entries.into_iter().collect();
+        self.known_at = page.at;
     }
 
     /// Draws a transaction, whose condition mostly holds if no other one was faster.

@@ -55,7 +55,9 @@ impl Keys {
 
     pub(super) fn page_in_store(&self, mut page: Page) -> Page {
         let keys = page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next);
-        keys.for_each(|key| *key = self.key_in_store(key));
+        for key in keys {
+            *key = self.key_in_store(key);
+        }
         page
     }
 
@@ -69,7 +71,9 @@ impl Keys {
     }
 
     pub(super) fn changes_in_store(&self, mut changes: Changes) -> Changes {
-        changes.changes.iter_mut().for_each(|change| change.key = self.key_in_store(&change.key));
+        for change in &mut changes.changes {
+            change.key = self.key_in_store(&change.key);
+        }
         changes
     }
 }

@@ -117,7 +117,8 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn clear(&mut self) -> DatabaseResult<()> {
-        (self.ledger, self.changed) = (None, None);
+        self.ledger = None;
+        self.changed = None;
         let transaction = self.transaction()?;
         transaction.delete_table(JOURNAL)?;
         transaction.delete_table(ROWS)?;

@@ -54,7 +54,7 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
-    pub(super) fn receiver(&self, (host, id): (u64, u64), message: &Message) -> Option<u64> {
+    pub(super) fn receiver(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         if self.ails(host, Ailment::Starved) && (has_entries || message.lane() == Lane::Snapshot) {
             return None;
@@ -84,7 +84,11 @@ impl<A: Application> World<A> {
         self.effects.count(self.scenario.faults[fault].id, FaultKind::Ailment);
         let leader = self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host);
         match what {
-            Ailment::SlowDisks => leader.into_iter().for_each(|leader| self.restart_host(leader)),
+            Ailment::SlowDisks => {
+                if let Some(leader) = leader {
+                    self.restart_host(leader);
+                }
+            }
             Ailment::StaleName => {
                 self.restart_host(host);
                 self.break_links_to(host);

@@ -42,7 +42,9 @@ impl<A: Application> World<A> {
         let last = backup.restore_to(&folder.attach(), open)?.last;
         let mut storage = open(folder.attach())?;
         let (durable, mut logs) = (storage.recover()?, Logs::default());
-        durable.logs.iter().for_each(|(partition, log)| logs.change(partition, &What::Restart(log.start())));
+        for (partition, log) in durable.logs.iter() {
+            logs.change(partition, &What::Restart(log.start()));
+        }
         storage.read_all(&durable.logs, &mut |partition, batch| {
             logs.apply(&Change { partition, what: What::Append(batch) });
             true

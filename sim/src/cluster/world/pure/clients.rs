@@ -96,7 +96,8 @@ impl<A: Application> World<A> {
         {
             return self.queue.push(paused.paused_until, Event::Answer { attempt, outcome });
         }
-        self.trace.draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.tells(), &outcome));
+        self.trace
+            .draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.request_id(), &outcome));
         if client >= FIRST_CLIENT {
             return self.program_hears(attempt, outcome);
         }

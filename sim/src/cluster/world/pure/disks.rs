@@ -205,7 +205,9 @@ impl<A: Application> World<A> {
             (faults == DiskFaults::default() && host.disk.regains_room()).then(|| machine.room_is_back());
         reachable!(self.marks, OnlyDeletions);
         self.queue.push(self.now + ROOM_INTERVAL, Event::Room { node, process });
-        input.into_iter().for_each(|input| self.deliver(node, input));
+        if let Some(input) = input {
+            self.deliver(node, input);
+        }
     }
 
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further

@@ -130,7 +130,7 @@ impl Attempt {
     }
 
     /// Returns a number that identifies the attempt among those of its client.
-    pub(super) fn tells(self) -> u64 {
+    pub(super) fn request_id(self) -> u64 {
         self.request << 16 | self.number
     }
 }

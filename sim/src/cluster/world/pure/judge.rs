@@ -69,12 +69,15 @@ impl<A: Application> World<A> {
         let is_due = self.now / interval != core::mem::replace(&mut host.judged_at, self.now) / interval;
         let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
         if looks_at_all {
-            (host.looked_at, host.has_news) = (self.now, false);
+            host.looked_at = self.now;
+            host.has_news = false;
         }
         let Some(process) = &mut host.process else { return };
         let executed = process.take_executed();
         self.checkers.executed(&self.app, id, &executed);
-        process.node().into_iter().for_each(|machine| self.checkers.restored(id, machine));
+        if let Some(machine) = process.node() {
+            self.checkers.restored(id, machine);
+        }
         if let (Some(machine), false) = (process.node(), executed.is_empty()) {
             self.checkers.holds(&self.app, id, machine.state_machine().machine());
         }

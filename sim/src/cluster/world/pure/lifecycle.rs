@@ -43,7 +43,9 @@ impl<A: Application> World<A> {
         }
         host.started += 1;
         let number = host.started;
-        (host.has_failed, host.faults_at_write, host.has_news) = (false, DiskFaults::default(), true);
+        host.has_failed = false;
+        host.faults_at_write = DiskFaults::default();
+        host.has_news = true;
         if let Some(release) = self.release_of(node) {
             return self.start_released(node, number, &release);
         }
@@ -74,13 +76,15 @@ impl<A: Application> World<A> {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.executed(&self.app, self.roster.id(node), &process.take_executed());
-                process.node().into_iter().for_each(|node| _ = node.state_machine().take_restored());
+                if let Some(node) = process.node() {
+                    node.state_machine().take_restored();
+                }
                 self.host(node).process = Some(process);
                 self.host(node).disk.database.settle();
                 self.note_changes(node);
-                found
-                    .iter()
-                    .for_each(|found| self.checkers.found_database(&self.app, self.roster.id(node), found));
+                if let Some(found) = &found {
+                    self.checkers.found_database(&self.app, self.roster.id(node), found);
+                }
                 self.update_machines();
                 self.has_started(node, peers);
             }
@@ -254,7 +258,9 @@ impl<A: Application> World<A> {
 
     /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
     fn disconnect(&mut self, node: u64, ended: &Process<A::Machine>) {
-        ended.callers().for_each(|attempt| self.connection_breaks_soon(attempt));
+        for attempt in ended.callers() {
+            self.connection_breaks_soon(attempt);
+        }
         self.clear_links(node);
         if ended.leaves_by.is_some() {
             self.stage.has_stopped(node);

@@ -85,8 +85,11 @@ impl LinkMessage {
                     (PayloadId::Entry(entry.at.index.value(), entry.at.term.value()), entry.length())
                 })
                 .collect(),
-            LinkMessage::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
-                vec![(PayloadId::SnapshotPart(parcel.at.index.value(), *offset), bytes.len())]
+            LinkMessage::Message(
+                _,
+                Message::Transfer(SnapshotMessage::Part { parcel: meta, offset, bytes }),
+            ) => {
+                vec![(PayloadId::SnapshotPart(meta.at.index.value(), *offset), bytes.len())]
             }
             LinkMessage::Message(_, Message::Records(io::Message::Fetched(all))) => {
                 let each = all.iter().flat_map(|delivery| {
@@ -160,18 +163,18 @@ fn time_of(bytes: u64, kbits: u64) -> u64 {
 }
 
 impl Link {
-    pub(super) fn send(&mut self, now: u64, kbits: u64, parcel: LinkMessage) -> Sent {
-        let takes = time_of(parcel.length(), kbits);
+    pub(super) fn send(&mut self, now: u64, kbits: u64, carried: LinkMessage) -> Sent {
+        let takes = time_of(carried.length(), kbits);
         self.busy_until = self.busy_until.max(now);
         if !self.is_scheduled && self.busy_until + takes <= now + WINDOW {
             self.busy_until += takes;
-            return Sent::Leaves(self.busy_until, parcel);
+            return Sent::Leaves(self.busy_until, carried);
         }
-        let lane = self.lanes.entry(parcel.lane()).or_default();
+        let lane = self.lanes.entry(carried.lane()).or_default();
         if lane.len() >= MESSAGES_MAX {
-            return Sent::Dropped(parcel);
+            return Sent::Dropped(carried);
         }
-        for (piece, length) in parcel.pieces() {
+        for (piece, length) in carried.pieces() {
             let copies = self.copies.entry(piece).or_default();
             *copies += 1;
             if let (PayloadId::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
@@ -180,7 +183,7 @@ impl Link {
             self.waiting += to_u64(length);
             self.distinct += if *copies == 1 { to_u64(length) } else { 0 };
         }
-        lane.push_back((takes, parcel));
+        lane.push_back((takes, carried));
         Sent::Waits((!core::mem::replace(&mut self.is_scheduled, true)).then_some(self.busy_until))
     }
 
@@ -191,9 +194,9 @@ impl Link {
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
         lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
         for (_, lane) in lanes {
-            while let Some((takes, parcel)) = lane.pop_front_if(|(takes, _)| at + *takes <= end) {
+            while let Some((takes, carried)) = lane.pop_front_if(|(takes, _)| at + *takes <= end) {
                 at += takes;
-                done.push((at, parcel));
+                done.push((at, carried));
             }
             if let Some((takes, _)) = lane.front_mut() {
                 *takes -= end - at;
@@ -201,7 +204,7 @@ impl Link {
                 break;
             }
         }
-        for (piece, length) in done.iter().flat_map(|(_, parcel)| parcel.pieces()) {
+        for (piece, length) in done.iter().flat_map(|(_, carried)| carried.pieces()) {
             self.waiting -= to_u64(length);
             let copies = self.copies.remove(&piece).unwrap_or_default();
             if copies > 1 {
@@ -219,7 +222,7 @@ impl Link {
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes =
             core::mem::replace(self, Link { is_scheduled: self.is_scheduled, ..Link::default() }).lanes;
-        lanes.into_values().flatten().map(|(_, parcel)| parcel).collect()
+        lanes.into_values().flatten().map(|(_, carried)| carried).collect()
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
@@ -276,7 +279,7 @@ mod tests {
             (done, next) = link.take(now);
             left.extend(done);
         }
-        let left: Vec<_> = left.iter().map(|(at, parcel)| (at / MILLISECOND / 10, parcel.lane())).collect();
+        let left: Vec<_> = left.iter().map(|(at, carried)| (at / MILLISECOND / 10, carried.lane())).collect();
         assert_eq!(left, [(0, Lane::Control), (40, Lane::Log)]);
     }
 
@@ -284,7 +287,9 @@ mod tests {
     fn copies_are_waste_and_a_long_queue_is_not() {
         let waste = |indexes: [u64; 5]| {
             let mut link = Link::default();
-            indexes.into_iter().for_each(|index| drop(link.send(0, 1000, append(index))));
+            for index in indexes {
+                drop(link.send(0, 1000, append(index)));
+            }
             link.waste(1000, false)
         };
         assert_eq!(waste([1, 2, 3, 4, 5]), None);

@@ -68,7 +68,8 @@ impl<A: Application> World<A> {
             let fails = self.present_faults().any(|window| window.fault == Fault::FailingRestore { node });
             if let Some(running) = host.process.as_ref().and_then(Process::node) {
                 running.state_machine().update(|condition| {
-                    (condition.is_poisoned, condition.fails_to_restore) = (is_poisoned, fails);
+                    condition.is_poisoned = is_poisoned;
+                    condition.fails_to_restore = fails;
                 });
             }
         }
@@ -117,7 +118,7 @@ impl<A: Application> World<A> {
             (slow == node).then_some((window.id, command * MILLISECOND, query * MILLISECOND, window.ends))
         });
         let Some(process) = &mut self.hosts[super::place(node)].process else { return };
-        let Some(backlog) = process.begin_order() else { return };
+        let Some(backlog) = process.begin_task() else { return };
         let stream = self.choices.stream(Draw::Execution, node);
         let (mut takes, mut count) = (stream.between(20, 300) * MICROSECOND, u64::MAX);
         if let Some((id, command, query, ends)) = slow {

@@ -47,6 +47,7 @@ mod orders;
 mod phases;
 mod play;
 mod process;
+mod program_runtime;
 mod programs;
 mod requests;
 mod versions;
@@ -120,7 +121,7 @@ pub struct World<A: Application> {
     hosts: Vec<Host<A::Machine>>,
     clients: Vec<Client<A::Memory>>,
     /// `None` without programs, and once all have ended.
-    programs: Option<programs::Running>,
+    programs: Option<program_runtime::Running>,
     stage: WorldHandle,
     /// Clients with the hosts to which they are connected.
     connected: BTreeSet<(u64, u64)>,
@@ -368,7 +369,9 @@ impl<A: Application> World<A> {
             let arrives = self.scenario.shape.arrives(node) * MILLISECOND;
             self.queue.push(arrives + delay, Event::Start { node });
         }
-        (1..=self.scenario.shape.clients).for_each(|client| self.add_client(client));
+        for client in 1..=self.scenario.shape.clients {
+            self.add_client(client);
+        }
         self.start_programs();
         if self.scenario.shape.backlog > 0 {
             self.queue.push(6000 * MILLISECOND, Event::Flood);
@@ -423,7 +426,7 @@ impl<A: Application> World<A> {
             Event::Cut { place } => self.cut_power(place),
             Event::Outage { node, process } => self.outage(node, process),
             Event::Forge { place } => self.forge(place),
-            Event::Operation { place } => self.go_on_with_operation(place),
+            Event::Operation { place } => self.continue_operation(place),
             Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
             Event::Worked { node, process } => self.has_worked(node, process),

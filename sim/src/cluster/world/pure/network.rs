@@ -19,16 +19,16 @@ impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
     pub(super) fn send(&mut self, from: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
-        let tells = message.lane() != Lane::Records;
+        let is_reported = message.lane() != Lane::Records;
         let sender = self.identity(from);
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let is_sent = route.is_some_and(|(host, id)| {
-            let receiver = self.receiver((host, id), &message);
+            let receiver = self.receiver(host, id, &message);
             receiver
                 .is_none_or(|host| self.transmit((from, host), LinkMessage::Message((sender, id), message)))
         });
         match to {
-            Peer::Node(id) if tells && !is_sent => Some(id.value()),
+            Peer::Node(id) if is_reported && !is_sent => Some(id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
@@ -45,7 +45,9 @@ impl<A: Application> World<A> {
             Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
             Sent::Waits(due) => {
                 reachable!(self.marks, LinkQueued);
-                due.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+                if let Some(at) = due {
+                    self.queue.push(at, Event::LinkFree { path });
+                }
                 let shuffles = |window: &Window| {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
@@ -65,15 +67,21 @@ impl<A: Application> World<A> {
     /// Sends the next parcels that wait for a link.
     pub(super) fn link_is_free(&mut self, path: (u64, u64)) {
         let (done, next) = self.links.entry(path).or_default().take(self.now);
-        done.into_iter().for_each(|(at, parcel)| self.leave(path, at, parcel));
-        next.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+        for (at, parcel) in done {
+            self.leave(path, at, parcel);
+        }
+        if let Some(at) = next {
+            self.queue.push(at, Event::LinkFree { path });
+        }
     }
 
     /// Drops the parcels that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
         let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
         let parcels: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
-        parcels.iter().for_each(|parcel| self.discard(parcel));
+        for parcel in parcels.iter() {
+            self.discard(parcel);
+        }
     }
 
     fn discard(&mut self, parcel: &LinkMessage) {

@@ -44,7 +44,9 @@ impl<A: Application> World<A> {
         let process = host.process.as_mut().filter(|_| host.waiting.is_none());
         let due = process.map(Process::take_due_queries).unwrap_or_default();
         if !due.is_empty() {
-            due.into_iter().for_each(|input| self.feed(node, input));
+            for input in due {
+                self.feed(node, input);
+            }
             self.drain(node);
         }
     }
@@ -170,7 +172,8 @@ impl<A: Application> World<A> {
 
     /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
     fn note_election(&mut self, node: u64, term: Term) {
-        (self.elections, self.elected_at) = (self.elections + 1, self.now);
+        self.elections += 1;
+        self.elected_at = self.now;
         if self.is_watched {
             let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
                 let process = host.process.as_ref()?;

@@ -84,7 +84,7 @@ impl<A: Application> World<A> {
                     return;
                 }
                 let held = self.host(*node).disk.recover(&owner(*node), wall);
-                self.go_on_alone(*node, window, held);
+                self.continue_alone(*node, window, held);
             }
             Fault::Restore { node } => {
                 let Some(copy) = self.backups.remove(&place) else { return };
@@ -94,8 +94,8 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let (wall, binary) = (self.wall(), (&self.app, self.installed_release(*node)));
                 let held =
-                    self.hosts[super::place(*node)].disk.restore_as(binary, (&owner(*node), &copy), wall);
-                self.go_on_alone(*node, window, held);
+                    self.hosts[super::place(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
+                self.continue_alone(*node, window, held);
             }
             Fault::Clone { .. } => {
                 self.end_process(self.roster.spare(), Cut::Killed);
@@ -119,7 +119,7 @@ impl<A: Application> World<A> {
 
     /// Carries out the next step of an operation that has several steps.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults have one step")]
-    pub(super) fn go_on_with_operation(&mut self, place: usize) {
+    pub(super) fn continue_operation(&mut self, place: usize) {
         let window = self.scenario.faults[place].clone();
         if self.now >= window.ends * MILLISECOND {
             return;
@@ -173,7 +173,8 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         self.roster.retire(node);
         let host = self.host(node);
-        (host.is_paused, host.waiting) = (false, None);
+        host.is_paused = false;
+        host.waiting = None;
     }
 
     fn start_soon(&mut self, node: u64) {
@@ -186,12 +187,12 @@ impl<A: Application> World<A> {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn go_on_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
         let read = held.and_then(|held| Ok((held, self.host(node).disk.read_all(&owner(node))?)));
         match read {
             Ok((held, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
-                self.checkers.goes_on_alone(node, &held, &durable);
+                self.checkers.continues_alone(node, &held, &durable);
                 self.start_soon(node);
             }
             Err(error) => self.is_refused(node, &error),

@@ -128,13 +128,15 @@ impl<A: Application> World<A> {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => {
                 let host = self.host(*node);
-                (host.pending_crash, host.is_off) = (None, false);
+                host.pending_crash = None;
+                host.is_off = false;
                 self.start(*node);
             }
             Fault::WrongProgram { node } if self.host(*node).is_impostor => {
                 self.end_process(*node, Cut::Killed);
                 let host = self.host(*node);
-                (host.is_impostor, host.is_off) = (false, false);
+                host.is_impostor = false;
+                host.is_off = false;
                 self.start(*node);
             }
             Fault::Divergence { node } => {

@@ -354,10 +354,10 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Begins the node's new order for its executor, if it has one. Returns the number of entries that wait for it.
-    pub(super) fn begin_order(&mut self) -> Option<u64> {
+    pub(super) fn begin_task(&mut self) -> Option<u64> {
         let node = self.node().filter(|_| self.is_offloaded && !self.is_executing)?;
         let backlog = |indexes: Indexes| indexes.commit.value().saturating_sub(indexes.applied.value());
-        let backlog = if node.pending_order()? { node.indexes().map_or(0, backlog) } else { 0 };
+        let backlog = if node.pending_task()? { node.indexes().map_or(0, backlog) } else { 0 };
         self.is_executing = true;
         Some(backlog)
     }

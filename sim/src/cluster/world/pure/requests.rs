@@ -26,7 +26,8 @@ impl<A: Application> World<A> {
     /// Sends a request. The client gives up at `connected_by` if it has no connection by then.
     pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connected_by: u64) {
         let (now, node) = (self.now, attempt.node);
-        self.trace.draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.tells(), &request));
+        self.trace
+            .draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.request_id(), &request));
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
@@ -35,13 +36,13 @@ impl<A: Application> World<A> {
     }
 
     /// Decides the fate of a request or a reply whose last byte leaves at a time.
-    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: LinkMessage) {
-        let length = || to_usize(parcel.length());
+    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, carried: LinkMessage) {
+        let length = || to_usize(carried.length());
         let arrival = RETRANSMISSIONS
             .iter()
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
-        let stall = self.stall(&parcel);
-        match (parcel, arrival) {
+        let stall = self.stall(&carried);
+        match (carried, arrival) {
             (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
             (LinkMessage::Request(attempt, request, _), Some(at)) => {
                 self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
@@ -64,8 +65,8 @@ impl<A: Application> World<A> {
 
     /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
     /// such a stream is lost.
-    fn stall(&mut self, parcel: &LinkMessage) -> u64 {
-        let attempt = match parcel {
+    fn stall(&mut self, carried: &LinkMessage) -> u64 {
+        let attempt = match carried {
             LinkMessage::Request(attempt, request, _)
                 if matches!(request, Request::Propose(_)) || request.is_of_records() =>
             {
@@ -109,8 +110,10 @@ impl<A: Application> World<A> {
         let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
         self.connected.insert((attempt.client, node));
         self.marks.observe_request(&request);
-        self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.tells()));
-        announcement.into_iter().for_each(|input| self.deliver(node, input));
+        self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.request_id()));
+        if let Some(input) = announcement {
+            self.deliver(node, input);
+        }
         self.deliver(node, Input::Request { id, from, request });
     }
 
@@ -131,7 +134,7 @@ impl<A: Application> World<A> {
 
     /// Sends a reply to the client that waits for it.
     pub(super) fn answer(&mut self, attempt: Attempt, reply: Reply) {
-        self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.tells()));
+        self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.request_id()));
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
         } else {

@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
         };
         self.checkers.started(node, &found);
         self.checkers.understands(node, release.feature_level);
-        match release.start(config, (seed, local), files, SEGMENT_BYTES) {
+        match release.start(config, seed, local, files, SEGMENT_BYTES) {
             Ok((released, turn)) => {
                 self.host(node).process = Some(Process::released(number, released, turn));
                 self.has_started(node, peers);

@@ -85,10 +85,14 @@ impl<A: Application> World<A> {
         if batch.len() > 1 {
             reachable!(self.marks, InputsBatched);
         }
-        batch.into_iter().for_each(|event| self.dispatch(event));
+        for event in batch {
+            self.dispatch(event);
+        }
         self.host(node).is_batching = false;
         self.complete_step(node);
-        rest.into_iter().for_each(|event| self.dispatch(event));
+        for event in rest {
+            self.dispatch(event);
+        }
     }
 
     /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks

@@ -138,13 +138,13 @@ where
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
-    let machine = open_machine(&shared, &hardware, (host, release))?;
+    let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, shared.clone(), recording);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
     let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
     lock(&hardware.disk).database.settle();
-    let mut node = node.map_err(|error| exit_of(&shared, (host, &hardware), error))?;
+    let mut node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
     let (stop, renewal) =
         (Arc::new(Notify::new()), shared.renewals.follow(holder, node.certificate_reloader().clone(), seed));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
@@ -165,7 +165,7 @@ where
     check_end(&shared.checkers, host, watched).await;
     Ok(match ended {
         Some(ended) => {
-            ended.map_or_else(|error| exit_of(&shared, (host, &hardware), error), |()| Exit::ShutDown)
+            ended.map_or_else(|error| exit_of(&shared, host, &hardware, error), |()| Exit::ShutDown)
         }
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
@@ -175,7 +175,8 @@ where
 fn open_machine<A: Application>(
     shared: &Shared<A>,
     hardware: &Hardware,
-    (host, release): (u64, u16),
+    host: u64,
+    release: u16,
 ) -> Result<Recorded<A::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let opened = database.open(&shared.app, release);
@@ -208,7 +209,7 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
-fn exit_of<A>(shared: &Shared<A>, (host, hardware): (u64, &Hardware), error: RaftNodeError) -> Exit {
+fn exit_of<A>(shared: &Shared<A>, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
     let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.checkers), error.to_string());
     match error {

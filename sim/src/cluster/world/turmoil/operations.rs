@@ -82,7 +82,7 @@ where
                     return lock(&self.shared.checkers).forgive();
                 }
                 let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
-                self.go_on_alone(*node, window, held);
+                self.continue_alone(*node, window, held);
             }
             Fault::Restore { node } => {
                 let Some(copy) = self.operation.backup.take() else { return };
@@ -90,10 +90,11 @@ where
                 self.crash(sim, *node, Cut::Killed);
                 let held = lock(&self.hardware(*node).disk).restore_as(
                     self.binary(*node),
-                    (&owner(*node), &copy),
+                    &owner(*node),
+                    &copy,
                     self.wall(),
                 );
-                self.go_on_alone(*node, window, held);
+                self.continue_alone(*node, window, held);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.operation.founder = None;
@@ -103,14 +104,16 @@ where
             Fault::Relocation => {
                 lock(&self.shared.wires.names).have_moved = true;
                 lock(&self.shared.node_faults).count_operation(FaultKind::Relocation);
-                (1..=self.scenario.shape.nodes).for_each(|node| self.return_soon(node));
+                for node in 1..=self.scenario.shape.nodes {
+                    self.return_soon(node);
+                }
             }
             _ => {}
         }
     }
 
     /// Replaces the disk of the founder once all nodes are voters, so that a majority remains without it.
-    pub(super) fn go_on_with_operation(&mut self, sim: &mut Sim<'_>) {
+    pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
         let Some(window) = self.operation.founder.map(|place| self.scenario.faults[place].clone()) else {
             return;
         };
@@ -162,12 +165,12 @@ where
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn go_on_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
         let read = held.and_then(|held| Ok((held, lock(&self.hardware(node).disk).read_all(&owner(node))?)));
         match read {
             Ok((held, durable)) => {
                 lock(&self.shared.node_faults).count_operation(window.fault.kind());
-                lock(&self.shared.checkers).goes_on_alone(node, &held, &durable);
+                lock(&self.shared.checkers).continues_alone(node, &held, &durable);
                 self.return_soon(node);
             }
             Err(error) => self.is_refused(node, &error),

@@ -28,7 +28,9 @@ where
                 &mut lock(&effects),
                 &mut lock(&self.shared.marks),
             );
-            order.into_iter().for_each(|(host, order)| self.carry_out(sim, host, order));
+            if let Some((host, order)) = order {
+                self.carry_out(sim, host, order);
+            }
         }
         if let Some(host) = self.stopping.filter(|host| !self.runs(*host)) {
             self.stopping = None;
@@ -72,7 +74,9 @@ where
         match order {
             HostCommand::Stop => {
                 lock(&roster).stop(host);
-                lock(&self.hardware(host).stop).upgrade().into_iter().for_each(|stop| stop.notify_one());
+                if let Some(stop) = lock(&self.hardware(host).stop).upgrade() {
+                    stop.notify_one();
+                }
                 self.stopping = Some(host);
             }
             HostCommand::Start => {

@@ -35,7 +35,9 @@ impl Turnstile {
     pub(super) fn open(&self) {
         let mut state = lock(&self.0);
         state.is_closed = false;
-        state.waiting.drain(..).for_each(Waker::wake);
+        for waker in state.waiting.drain(..) {
+            waker.wake();
+        }
     }
 
     /// Pauses the tasks until the result is dropped, whether or not the turnstile is open.
@@ -69,7 +71,9 @@ impl Drop for Blocked {
     fn drop(&mut self) {
         let mut state = lock(&self.0.0);
         state.is_blocked = false;
-        state.waiting.drain(..).for_each(Waker::wake);
+        for waker in state.waiting.drain(..) {
+            waker.wake();
+        }
     }
 }
 

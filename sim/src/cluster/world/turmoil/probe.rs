@@ -101,7 +101,9 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         checkers.executed(&self.shared.app, self.node, &executed);
         checkers.changed(self.node, node);
         checkers.restored(self.node, node);
-        self.first.take().iter().flatten().for_each(|output| checkers.output(self.node, output));
+        for output in self.first.take().iter().flatten() {
+            checkers.output(self.node, output);
+        }
         if !executed.is_empty() {
             checkers.holds(&self.shared.app, self.node, node.state_machine().machine());
         }
@@ -119,7 +121,7 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         }
         checkers.examine(self.node, node);
         // While an order is in progress, the state is ahead of the applied index.
-        let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_order().is_none();
+        let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_task().is_none();
         if let Some(indexes) = node.indexes().filter(|_| is_final) {
             let mut states = lock(&self.shared.states);
             if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {

@@ -274,7 +274,7 @@ where
             if begins { self.begin(sim, place, &window) } else { self.end(sim, &window) }
         }
         self.carry_out_due_crashes(sim);
-        self.go_on_with_operation(sim);
+        self.continue_operation(sim);
         self.help_to_form(sim);
         self.change_versions(sim);
         let due: Vec<u64> =

@@ -26,7 +26,9 @@ pub(super) fn late_fetch_of_a_lost_disk(stage: &mut Stage) {
     stage.restart(3);
     stage.hear(1);
     assert_eq!(stage.in_sync(), [1, 2]);
-    late.into_iter().for_each(|packet| stage.arrive(packet));
+    for packet in late {
+        stage.arrive(packet);
+    }
     assert!(stage.intercept(Stage::is_proposal).is_empty(), "another process said that");
     stage.pass(LAG);
     assert_eq!((stage.in_sync(), stage.end_of(3)), (vec![1, 2, 3], 1));
@@ -48,7 +50,9 @@ pub(super) fn session_ends_in_flight(stage: &mut Stage) {
     stage.lose_disk(3, 0);
     stage.restart(3);
     assert!(stage.session(3) > before);
-    held.into_iter().for_each(|packet| stage.arrive(packet));
+    for packet in held {
+        stage.arrive(packet);
+    }
     assert_eq!(stage.in_sync(), [1, 2], "that was said of another process");
     stage.pass(LAG * 2);
     assert_eq!((stage.in_sync(), stage.end_of(3)), (vec![1, 2, 3], 1));
@@ -247,8 +251,12 @@ pub(super) fn skipped_views(stage: &mut Stage) {
     let late = stage.intercept(|packet| Stage::is_fetch_of(packet, 2));
     stage.elect(2);
     stage.elect(1);
-    [1, 2, 3].into_iter().for_each(|node| stage.hear(node));
-    late.into_iter().for_each(|packet| stage.arrive(packet));
+    for node in [1, 2, 3] {
+        stage.hear(node);
+    }
+    for packet in late {
+        stage.arrive(packet);
+    }
     assert_eq!((stage.committed(1), stage.outcome(first)), (0, WriteOutcome::Open));
     stage.flow();
     assert_eq!(

@@ -312,7 +312,9 @@ impl World {
     /// Crashes a member.
     pub fn crash(&mut self, member: usize) {
         let asked = core::mem::take(&mut self.slots[member].asked);
-        asked.into_values().for_each(|(asker, call)| self.unanswered(asker, call));
+        for (asker, call) in asked.into_values() {
+            self.unanswered(asker, call);
+        }
         let last = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
         self.slots[member].minted_before = self.slots[member].minted_before.max(last);
         self.slots[member].socket.clear();

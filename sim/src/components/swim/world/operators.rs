@@ -13,7 +13,8 @@ impl World {
         self.crash(one);
         self.crash(other);
         let (first, second) = (self.slots[one].address, self.slots[other].address);
-        (self.slots[one].address, self.slots[other].address) = (second, first);
+        self.slots[other].address = first;
+        self.slots[one].address = second;
         for slot in [one, other] {
             let place = slot_at(self.slots[slot].address).expect("one of ours");
             self.tenants[place] = slot;
@@ -43,7 +44,8 @@ impl World {
     /// member restarts, both have the same ID and the same boot number.
     pub fn start_clone(&mut self, member: usize) -> usize {
         let copy = self.add_slot();
-        (self.slots[copy].id, self.slots[copy].boot) = (self.slots[member].id, self.slots[member].boot);
+        self.slots[copy].id = self.slots[member].id;
+        self.slots[copy].boot = self.slots[member].boot;
         self.clones.push(copy);
         self.start(copy, false);
         copy

@@ -28,7 +28,9 @@ pub(super) fn explore<P: Protocol>(protocol: &P, given: &ArgMatches) -> Result<b
         None => println!("no violation"),
         Some((path, text)) => {
             println!("VIOLATION {text}");
-            (1..).zip(path).for_each(|(number, event)| println!("{number:>4}  {event}"));
+            for (number, event) in (1..).zip(path) {
+                println!("{number:>4}  {event}");
+            }
         }
     }
     Ok(violation.is_none())

@@ -193,6 +193,8 @@ fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, faults_before: usize) {
     let Shrunk { scenario: Scenario { nodes, faults, .. }, violation, runs } = shrunk;
     println!("VIOLATION {violation}");
     println!("after {runs} runs, nodes: {nodes}, faults: {} of {faults_before}", faults.len());
-    faults.iter().for_each(|window| println!("  {}", describe(window)));
+    for window in faults.iter() {
+        println!("  {}", describe(window));
+    }
     println!("\n{}", as_test(shrunk));
 }

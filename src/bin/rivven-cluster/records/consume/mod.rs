@@ -249,12 +249,13 @@ impl Reader {
             let consumed = match self.consumer.next_within(wait).await {
                 Ok(consumed) => consumed,
                 Err(failure) => {
-                    self.go_on(failure).await?;
+                    self.resume_after(failure).await?;
                     end = end.min(self.find_end().await?);
                     continue;
                 }
             };
-            (self.is_away, wait) = (false, PAUSE);
+            self.is_away = false;
+            wait = PAUSE;
             empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
             let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
                 continue;
@@ -279,13 +280,13 @@ impl Reader {
         loop {
             match self.consumer.offsets().await {
                 Ok(offsets) => return Ok(Some(offsets.high_watermark)),
-                Err(failure) => self.go_on(failure).await?,
+                Err(failure) => self.resume_after(failure).await?,
             }
         }
     }
 
     /// Prepares the next attempt after a failure, or returns the failure.
-    async fn go_on(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+    async fn resume_after(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let number = self.number;
         match self.consumer.skip_to_valid() {
             None => return self.wait(failure).await,

@@ -48,9 +48,9 @@ pub(super) fn silence() -> Duration {
 pub(in crate::node) fn answer_enrollment(
     cx: &mut Context,
     active: &BTreeSet<NodeId>,
-    order: EnrollmentRequest,
+    request: EnrollmentRequest,
 ) -> Reply {
-    let answer = match order {
+    let answer = match request {
         EnrollmentRequest::Change(Change::Certify(_, certificate))
             if certificate.len() > CERTIFICATE_BYTES_MAX =>
         {
@@ -211,7 +211,7 @@ fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRe
 
 /// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last
 /// [`silence`].
-pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
+pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;
     }

@@ -98,8 +98,12 @@ fn a_newcomer_gets_no_revoked_id() {
 fn a_token_stays_expired_after_a_restart_of_all_nodes() {
     let mut cluster = with_token();
     cluster.pass(SECOND * 101);
-    (1..=3).for_each(|node| drop(cluster.stop(node)));
-    (1..=3).for_each(|node| cluster.start(node, KeyValue::default()).unwrap());
+    for node in 1..=3 {
+        drop(cluster.stop(node));
+    }
+    for node in 1..=3 {
+        cluster.start(node, KeyValue::default()).unwrap();
+    }
     cluster.pass(SECOND * 5);
     assert_eq!(admit(&mut cluster, 1, 4), refused(JoinRefusal::Expired));
 }
@@ -206,7 +210,9 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     let mut cluster = with_replicas();
     let former = lose_a_follower(&mut cluster);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(former))]));
-    [former, 4].into_iter().for_each(|node| start_with_replicas(&mut cluster, node));
+    for node in [former, 4] {
+        start_with_replicas(&mut cluster, node);
+    }
     cluster.pass(silence() * 2);
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(cluster.nodes[&4].cx.cluster_state.enrollment().admissions.is_empty());
@@ -224,7 +230,9 @@ fn create_topic(cluster: &mut Cluster<KeyValue>, name: &str, nodes: &[u64]) {
 /// Three nodes with a token, and with a replica of the topic `orders` each, which has one record.
 fn with_replicas() -> Cluster<KeyValue> {
     let mut cluster = Cluster::new(3, Limits::default(), ());
-    (1..=3).for_each(|node| start_with_replicas(&mut cluster, node));
+    for node in 1..=3 {
+        start_with_replicas(&mut cluster, node);
+    }
     cluster.pass(SECOND * 15);
     create_topic(&mut cluster, "orders", &[1, 2, 3]);
     let (partition, _) = cluster.nodes[&cluster.leader()].metadata().all_partitions().next().unwrap();
@@ -308,7 +316,9 @@ fn copy_on_a_node_that_leaves_too_or_is_down_does_not_count() {
 #[test]
 fn standby_takes_only_the_vote_of_a_node_with_only_copy_of_a_partition() {
     let mut cluster = Cluster::new(3, Limits { replace_after: SECOND * 10, ..Limits::default() }, ());
-    (1..=4).for_each(|node| start_with_replicas(&mut cluster, node));
+    for node in 1..=4 {
+        start_with_replicas(&mut cluster, node);
+    }
     cluster.pass(SECOND * 15);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(4))]));
     let holder = if cluster.leader() == 3 { 2 } else { 3 };
@@ -326,7 +336,9 @@ fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
     cluster.stop(former);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(former))]));
     cluster.pass(silence());
-    cluster.nodes.values().for_each(|node| assert_eq!(node.health().ready, Ok(())));
+    for node in cluster.nodes.values() {
+        assert_eq!(node.health().ready, Ok(()));
+    }
     assert_takes_over(&mut cluster, former);
 }
 

@@ -1,20 +1,12 @@
-//! The state machine of a simulated cluster and the workload of its clients.
-//!
-//! Implement [`Application`] to simulate your own state machine, or use the built-in
-//! [`DefaultApp`](super::default_app::DefaultApp). The world
-//! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
-//! before the state machine sees the command.
+//! The trait of an application, and the calls of its clients.
 
 use bytes::Bytes;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{DatabaseResult, StateMachine};
 
-#[doc(hidden)]
-pub use super::default_app::DefaultApp as KeyValueApp;
-pub use super::recorded::{Executed, Recorded, SessionEnd};
-pub use super::ticket::Ticket;
 use crate::cluster::storage::block_device::Device;
-pub use crate::kit::linearizability::{RegisterAction, RegisterCall};
+use crate::cluster::workload::ticket::Ticket;
+use crate::kit::linearizability::RegisterCall;
 
 /// A state machine and its workload. The [guide](crate::guide) has a complete example.
 pub trait Application: Clone {

@@ -1,7 +1,7 @@
-//! The envelope of messages: an unsolicited response to a forwarded proposal, with a log entry for each note.
+//! The envelope of messages: an unsolicited response to a forwarded proposal, with a log entry for each extension.
 //!
 //! The call in the response is one of the sender, so the recipient cannot be waiting for it. A release that does not know a
-//! note drops the message, whereas it would close the stream on an unknown variant of a message.
+//! extension drops the message, whereas it would close the stream on an unknown variant of a message.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -25,12 +25,12 @@ const OLDER_CLUSTER: u32 = 11;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
-pub(super) enum Note {
+pub(super) enum Extension {
     Introduction {
         rules: Rules,
         asks: bool,
     },
-    /// Follows an introduction. Releases that do not know it read only the first note.
+    /// Follows an introduction. Releases that do not know it read only the first extension.
     InitialState(u64),
     Behind,
     OlderCluster {
@@ -44,31 +44,35 @@ pub(super) enum Note {
     },
 }
 
-impl Note {
+impl Extension {
     pub(super) fn encode(&self) -> Bytes {
         match self {
-            Note::Introduction { rules, asks } => control(INTRODUCTION, &(rules, asks)),
-            Note::InitialState(hash) => control(INITIAL_STATE, hash),
-            Note::Behind => control(BEHIND, &()),
-            Note::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
-            Note::ClusterAge { time, node, listing } => codec::encode(&(LISTING, time, node, listing)).into(),
+            Extension::Introduction { rules, asks } => control(INTRODUCTION, &(rules, asks)),
+            Extension::InitialState(hash) => control(INITIAL_STATE, hash),
+            Extension::Behind => control(BEHIND, &()),
+            Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
+            Extension::ClusterAge { time, node, listing } => {
+                codec::encode(&(LISTING, time, node, listing)).into()
+            }
         }
     }
 
-    pub(super) fn decode(mut entry: &[u8]) -> Option<Note> {
+    pub(super) fn decode(mut entry: &[u8]) -> Option<Extension> {
         let (kind, time): (u32, ClusterTime) = take(&mut entry)?;
-        let note = match kind {
-            LISTING => Note::ClusterAge { time, node: take(&mut entry)?, listing: take(&mut entry)? },
+        let extension = match kind {
+            LISTING => Extension::ClusterAge { time, node: take(&mut entry)?, listing: take(&mut entry)? },
             CONTROL if time == ClusterTime::default() => match take(&mut entry)? {
-                INTRODUCTION => Note::Introduction { rules: take(&mut entry)?, asks: take(&mut entry)? },
-                INITIAL_STATE => Note::InitialState(take(&mut entry)?),
-                BEHIND => Note::Behind,
-                OLDER_CLUSTER => Note::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? },
+                INTRODUCTION => Extension::Introduction { rules: take(&mut entry)?, asks: take(&mut entry)? },
+                INITIAL_STATE => Extension::InitialState(take(&mut entry)?),
+                BEHIND => Extension::Behind,
+                OLDER_CLUSTER => {
+                    Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
+                }
                 _ => return None,
             },
             _ => return None,
         };
-        entry.is_empty().then_some(note)
+        entry.is_empty().then_some(extension)
     }
 }
 

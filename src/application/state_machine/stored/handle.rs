@@ -1,4 +1,4 @@
-//! The operations that a node runs on its database in jobs: upkeep, checkpoints, transfers and audits.
+//! The operations that a node runs on its database in jobs: maintenance, checkpoints, transfers and audits.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,15 +10,16 @@ use super::database::DatabaseResult;
 use super::engine::{Engine, attempt};
 use super::journal::{self, Phase, StateGap, length_of, unseal};
 use super::transfer::hash_rows;
+use crate::application::state_machine::CallError;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
 
-/// Number of upkeep rounds without a request after which a source releases what it has kept for a receiver.
+/// Number of maintenance rounds without a request after which a source releases what it has kept for a receiver.
 const IDLE_MAX: u32 = 120;
 
-/// What a node knows when it begins a round of upkeep.
+/// What a node knows when it begins a round of maintenance.
 #[derive(Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     /// Index of its durable snapshot.
     pub(crate) checkpoint: LogIndex,
     /// If it does not know that the database has its state, the last index of its log.
@@ -27,7 +28,7 @@ pub(crate) struct Upkeep {
     pub(crate) piece: Option<(NodeId, Bytes)>,
 }
 
-/// The result of a round of upkeep.
+/// The result of a round of maintenance.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Report {
     /// Why the node cannot use the database.
@@ -47,32 +48,35 @@ pub(crate) struct Report {
 }
 
 /// A function that returns the hash of all rows and their size.
-pub(crate) type RowHasher = Box<dyn FnOnce() -> Result<(u64, u64), String> + Send>;
+pub(crate) type RowHasher = Box<dyn FnOnce() -> Result<(u64, u64), CallError> + Send>;
 
 /// A shared handle of a database. Its methods block, and return the message of the database's first error.
 #[derive(Clone)]
-pub(crate) struct Replica(pub(super) Arc<Mutex<Engine>>);
+pub(crate) struct DatabaseHandle(pub(super) Arc<Mutex<Engine>>);
 
-impl Replica {
+impl DatabaseHandle {
     pub(super) fn lock(&self) -> MutexGuard<'_, Engine> {
         lock(&self.0)
     }
 
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Engine) -> DatabaseResult<T>) -> Result<T, String> {
+    pub(super) fn with<T>(
+        &self,
+        work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
+    ) -> Result<T, CallError> {
         self.lock().guard(work)
     }
 
     /// Reads a view without blocking commands. An error is as final as that of a write.
-    fn read<T>(&self, work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, String> {
+    fn read<T>(&self, work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, CallError> {
         attempt(work).inspect_err(|failure| _ = self.lock().failure.get_or_insert(failure.clone()))
     }
 
-    pub(crate) fn check_failure(&self) -> Result<(), String> {
+    pub(crate) fn check_failure(&self) -> Result<(), CallError> {
         self.with(|_| Ok(()))
     }
 
     /// Makes all calls durable, so that a snapshot may replace their log entries.
-    pub(crate) fn sync(&self) -> Result<(), String> {
+    pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.with(|engine| {
             engine.is_identified |= engine.at.calls > 0;
             engine.commit(true)
@@ -80,15 +84,17 @@ impl Replica {
     }
 
     /// Commits the open transaction, stores a piece, and checks the database. Also returns the request for the next piece.
-    pub(crate) fn tend(&self, upkeep: Upkeep) -> Result<(Report, Bytes), String> {
+    pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<(Report, Bytes), CallError> {
         self.with(|engine| {
-            engine.checkpoint = upkeep.checkpoint;
-            engine.readers.values_mut().for_each(|reader| reader.idle += 1);
+            engine.checkpoint = maintenance.checkpoint;
+            for reader in engine.readers.values_mut() {
+                reader.idle += 1;
+            }
             engine.readers.retain(|_, reader| reader.idle <= IDLE_MAX);
             engine.commit(false)?;
             let mut report = Report::default();
-            if let Some(last) = upkeep.checks {
-                if let Some((source, piece)) = upkeep.piece
+            if let Some(last) = maintenance.checks {
+                if let Some((source, piece)) = maintenance.piece
                     && engine.gap(last)?.is_some()
                     && engine.receive(source, &piece)?
                 {
@@ -104,7 +110,8 @@ impl Replica {
             if let Phase::Copying { source, .. } = engine.stamp.phase {
                 report.source = source;
             }
-            (report.head, report.size) = (engine.stamp.head.index, engine.stamp.size);
+            report.head = engine.stamp.head.index;
+            report.size = engine.stamp.size;
             report.wants_snapshot = engine.is_usable && engine.at.calls > 0 && !engine.is_identified;
             let request = engine.request(report.gap);
             Ok((report, request))
@@ -118,7 +125,7 @@ impl Replica {
         request: &[u8],
         bytes: usize,
         is_latest: bool,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, CallError> {
         let Some(request) = unseal(request) else { return Ok(Bytes::new()) };
         let reading = self.with(|engine| engine.plan(to, &request, is_latest))?;
         self.read(|| reading.answer(&request, bytes.max(1)))
@@ -126,10 +133,10 @@ impl Replica {
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let (view, replica) = (self.with(Engine::view), self.clone());
+        let (view, handle) = (self.with(Engine::view), self.clone());
         Box::new(move || {
             let view = view?;
-            replica.read(|| hash_rows(&*view)).inspect(|(_, size)| replica.lock().stamp.size = *size)
+            handle.read(|| hash_rows(&*view)).inspect(|(_, size)| handle.lock().stamp.size = *size)
         })
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct DryRun {
 
 impl ClusterState {
     /// Returns a copy that shares its memory with this state.
-    pub(crate) fn rehearsal(&self) -> DryRun {
+    pub(crate) fn dry_run(&self) -> DryRun {
         let (sessions, rules) = (self.sessions.clone(), self.rules.clone());
         DryRun { sessions, rules, level: self.metadata.feature_level() }
     }
@@ -39,16 +39,16 @@ impl DryRun {
         let call = |time, call: Call<'_>| {
             is_last |= matches!(
                 call,
-                Call::Note(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit)
+                Call::Control(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit)
             );
             if !activate(rules, call) {
                 return Bytes::new();
             }
-            let context = context_of(call, entry.at.index, (level, version_of(rules.as_ref())), time);
+            let context = context_of(call, entry.at.index, level, version_of(rules.as_ref()), time);
             Effect::of(&context, call, before).map(|effect| perform(&context, effect)).unwrap_or_default()
         };
         let order = |_: &_| (Ok(Outcome::Same), Vec::new());
-        let applied = self.sessions.apply_by(level, (entry.at, content), call, order);
+        let applied = self.sessions.apply_by(level, entry.at, content, call, order);
         !is_last && !matches!(applied, Applied::Metadata(_))
     }
 }

@@ -55,17 +55,17 @@ pub(crate) enum Reserved {}
 impl ControlEntry {
     /// Encodes the entry that a leader appends at `time`.
     pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
-        codec::encode(&Record::Note(time, self)).into()
+        codec::encode(&Record::Control(time, self)).into()
     }
 
-    /// Returns the note in an entry, if there is one.
+    /// Returns the control entry in an entry, if there is one.
     pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
         // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
         if entry.first() != Some(&KIND) {
             return None;
         }
         match codec::decode_borrowed(entry).ok()? {
-            Record::Note(_, note) => Some(note),
+            Record::Control(_, control) => Some(control),
             Record::Command(..)
             | Record::Once(..)
             | Record::Open(..)
@@ -76,7 +76,7 @@ impl ControlEntry {
     }
 }
 
-/// First byte of an entry with a note.
+/// First byte of an entry with a control entry.
 const KIND: u8 = 6;
 
 #[cfg(test)]
@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn a_note_is_found_by_its_first_byte() {
-        let note = ControlEntry::Mark { with_state: true };
-        let sealed = note.clone().seal(ClusterTime::default());
+        let control = ControlEntry::Mark { with_state: true };
+        let sealed = control.clone().seal(ClusterTime::default());
         assert_eq!(sealed[0], KIND);
-        assert_eq!(ControlEntry::read(&sealed), Some(note));
+        assert_eq!(ControlEntry::read(&sealed), Some(control));
         assert_eq!(ControlEntry::read(&super::super::seal_time(ClusterTime::default())), None);
     }
 }

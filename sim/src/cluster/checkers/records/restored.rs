@@ -1,0 +1,29 @@
+//! (Ours) What a backup owes, and what a node that was restored from it has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
+use rivven_cluster::partition::log::Logs;
+use rivven_cluster::partition::metadata::Metadata;
+
+/// A node that was restored from a backup and has started.
+pub struct Restored {
+    /// Its ID.
+    pub node: NodeId,
+    /// Last index of the backup.
+    pub last: LogIndex,
+    /// Its metadata.
+    pub metadata: Metadata,
+    /// Its partition logs.
+    pub logs: Logs<Bytes>,
+    /// Partitions that the backup has reported as incomplete.
+    pub gaps: BTreeSet<PartitionId>,
+}
+
+/// What was committed when a backup began.
+#[derive(Clone, Default)]
+pub(super) struct CommittedAtStart {
+    pub(super) index: LogIndex,
+    pub(super) ends: BTreeMap<PartitionId, Offset>,
+}

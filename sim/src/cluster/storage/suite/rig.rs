@@ -1,0 +1,58 @@
+//! The trait through which the suite opens a store and injects faults into its disk.
+
+use rivven_cluster::driver::{Owner, Storage, StorageError};
+use rivven_cluster::id::NodeId;
+use rivven_cluster::rng::Stream;
+
+/// A test fixture that opens a store on a simulated disk and injects faults into that disk.
+pub trait Rig: Sized {
+    /// Type of the store.
+    type Store: Storage;
+
+    /// Creates an empty disk.
+    fn empty() -> Self;
+
+    /// Opens the store in a new process.
+    ///
+    /// # Errors
+    ///
+    /// Returns the store's error if it cannot be opened.
+    fn open(&self) -> Result<Self::Store, StorageError>;
+
+    /// Returns a new disk with the durable contents of this one.
+    fn copy(&self) -> Self;
+
+    /// Completes all pending disk operations. Synced data becomes durable; unsynced data can still be lost.
+    fn settle(&self);
+
+    /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
+    fn cuts(&self) -> usize;
+
+    /// Cuts the power at crash point `place`, one of those that [`cuts`](Rig::cuts) counts.
+    fn cut(&self, place: usize, random: &mut Stream);
+
+    /// Kills the process at crash point `place`. Its writes stay visible, but unsynced ones can still be lost.
+    ///
+    /// A disk without a page cache does not need this method.
+    fn kill(&self, place: usize, random: &mut Stream) {
+        self.cut(place, random);
+    }
+
+    /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
+    fn fail_next_sync(&self);
+
+    /// Makes a failed sync also evict its data from the page cache, as some file systems do.
+    fn drop_pages(&self) {}
+
+    /// Flips some stored bits.
+    fn rot(&self, random: &mut Stream);
+}
+
+/// Returns the owner of the store in all tests.
+pub fn owner() -> Owner {
+    Owner { cluster: "suite".parse().expect("a sound name"), node: node(1) }
+}
+
+pub(super) fn node(id: u64) -> NodeId {
+    NodeId::new(id).expect("not 0")
+}

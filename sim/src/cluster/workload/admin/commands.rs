@@ -1,0 +1,173 @@
+//! Draws the administrator's metadata commands.
+
+use rivven_cluster::id::{NodeId, PartitionId, TopicId};
+use rivven_cluster::partition::metadata::{
+    Command, Election, FEATURE_LEVEL, Metadata, Partition, PlanPart, Recovery, TopicSpec,
+};
+use rivven_cluster::partition::planning;
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::rng::Stream;
+
+use crate::cluster::workload::names::FIRST_TOPIC;
+use crate::kit::runtime::choice::{below, pick};
+
+/// Maximum number of topics, besides the large one.
+const TOPICS_MAX: u64 = 3;
+
+/// Maximum number of replicas of a partition.
+pub(super) const REPLICAS_MAX: usize = 3;
+
+/// Name of the topic with many partitions, in runs that have one.
+const LARGE: &str = "large";
+
+/// Draws the next command for a cluster with this metadata.
+pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+    let found = metadata.all_partitions().nth(below(choices, metadata.partitions().max(1)));
+    match choices.below(16) {
+        0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
+        3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
+        3 | 4 => extend(
+            metadata,
+            metadata
+                .topic_named(FIRST_TOPIC)
+                .filter(|_| choices.chance(1, 2))
+                .map_or(found?.0.topic, |(topic, _)| topic),
+        ),
+        5 | 6 => drain(metadata, choices),
+        7 => plan(metadata),
+        8 if choices.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
+        9 => {
+            let (partition, record) = found?;
+            let node = one_of(&record.replicas, choices)?;
+            Some(Command::ElectLeader {
+                partition,
+                epoch: record.epoch,
+                election: Election::Designated(node),
+            })
+        }
+        10 | 11 => reassign(metadata, found?, choices),
+        12 => {
+            let (node, record) = metadata.nodes().nth(below(choices, 8))?;
+            let weight = u32::try_from(choices.between(1, 4)).ok()?;
+            Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
+        }
+        13 => {
+            // Only an operator elects such a leader, because it may lack acknowledged records.
+            let partition = metadata.leaderless().next()?;
+            let record = metadata.partition(partition)?;
+            let election = Election::Unclean(one_of(&record.replicas, choices)?);
+            Some(Command::ElectLeader { partition, epoch: record.epoch, election })
+        }
+        14 => {
+            let topic = found?.0.topic;
+            let (version, min) = (metadata.topic(topic)?.version, choices.between(1, 3));
+            let min_in_sync = u16::try_from(min).ok();
+            let retention = choices.chance(1, 2).then(|| keep(choices));
+            Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery: None, retention })
+        }
+        15 => {
+            let from = metadata.feature_level();
+            (from < FEATURE_LEVEL).then_some(Command::SetFeatureLevel { from, to: FEATURE_LEVEL })
+        }
+        _ => None,
+    }
+}
+
+/// Draws the number of replicas of a partition.
+fn draw_replicas(choices: &mut Stream) -> usize {
+    *pick(
+        choices,
+        &[1, 2, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX],
+    )
+}
+
+fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
+    (!nodes.is_empty()).then(|| *pick(choices, nodes))
+}
+
+pub(super) fn create(metadata: &Metadata, name: String, choices: &mut Stream) -> Option<Command> {
+    let partitions = u32::try_from(choices.between(1, 6)).ok()?;
+    let nodes = metadata.nodes().count().min(draw_replicas(choices));
+    let replicas = u16::try_from(nodes).ok()?;
+    let assignments = planning::assign(metadata, &name, (0, partitions), replicas).ok()?;
+    let retention = keep(choices);
+    let recovery = if choices.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
+    let spec = TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery, retention };
+    Some(Command::CreateTopic { spec, assignments })
+}
+
+/// Returns the command that creates the large topic, unless the topic exists.
+pub fn create_large(metadata: &Metadata, partitions: u64) -> Option<Command> {
+    let (name, replicas) = (LARGE.to_owned(), 3);
+    if metadata.topic_named(LARGE).is_some() {
+        return None;
+    }
+    let assignments =
+        planning::assign(metadata, LARGE, (0, u32::try_from(partitions).ok()?), replicas).ok()?;
+    let (recovery, retention) = (Recovery::Manual, Retention::default());
+    let spec = TopicSpec { name, replicas, min_in_sync: 2, recovery, retention };
+    Some(Command::CreateTopic { spec, assignments })
+}
+
+/// Draws a retention: a few records, a few seconds, longer than a run, or unlimited.
+fn keep(choices: &mut Stream) -> Retention {
+    let bytes = choices.chance(1, 4).then(|| choices.between(0, 1000));
+    let seconds = if choices.chance(1, 3) { Some(600) } else { None };
+    let seconds = if choices.chance(1, 4) { Some(1 + choices.below(20)) } else { seconds };
+    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
+    Retention { bytes, seconds }
+}
+
+fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
+    let topic = metadata.topic(id)?;
+    let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < 12)?;
+    let (name, replicas) = (&topic.spec.name, topic.spec.replicas);
+    let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
+    Some(Command::AddPartitions { topic: id, from, assignments })
+}
+
+/// Starts or ends the draining of a node. Only one node drains at a time.
+fn drain(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+    let draining = metadata.nodes().find(|(_, record)| record.is_draining);
+    let nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
+    let is_draining = draining.is_none();
+    let node = if let Some((node, _)) = draining { node } else { one_of(&nodes, choices)? };
+    Some(Command::SetDraining { node, seen: metadata.node(node)?.changed, is_draining })
+}
+
+fn plan(metadata: &Metadata) -> Option<Command> {
+    let nodes = planning::nodes(metadata, |_| false);
+    let changes = planning::rebalance(metadata, &nodes).ok()?.changes;
+    let part = PlanPart::First { last: metadata.last_plan() };
+    (!changes.is_empty()).then_some(Command::SubmitPlan { part, changes, is_last: true })
+}
+
+/// Draws the next command of an operator who only starts, replaces and cancels reassignments.
+pub fn move_replicas(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+    let moving = metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some());
+    let moving: Vec<PartitionId> = moving.map(|(id, _)| id).collect();
+    let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
+    let some = if moving.is_empty() || choices.chance(1, 3) { all } else { moving };
+    let id = *some.get(below(choices, some.len().max(1)))?;
+    reassign(metadata, (id, metadata.partition(id)?), choices)
+}
+
+/// Moves a partition to random nodes, or cancels its reassignment.
+fn reassign(
+    metadata: &Metadata,
+    (partition, record): (PartitionId, &Partition),
+    choices: &mut Stream,
+) -> Option<Command> {
+    let epoch = record.epoch;
+    if record.reassignment.is_some() && choices.below(2) == 0 {
+        return Some(Command::CancelReassignment { partition, epoch });
+    }
+    let mut nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
+    let (mut target, count) = (Vec::new(), draw_replicas(choices));
+    while target.len() < count {
+        let Some(node) = one_of(&nodes, choices) else { break };
+        nodes.retain(|other| *other != node);
+        target.push(node);
+    }
+    Some(Command::StartReassignment { partition, epoch, target })
+}

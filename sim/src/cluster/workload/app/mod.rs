@@ -1,0 +1,15 @@
+//! The state machine of a simulated cluster and the workload of its clients.
+//!
+//! Implement [`Application`] to simulate your own state machine, or use the built-in
+//! [`DefaultApp`](super::default_app::DefaultApp). The world
+//! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
+//! before the state machine sees the command.
+
+mod application;
+
+pub use self::application::{Application, Call};
+#[doc(hidden)]
+pub use super::default_app::DefaultApp as KeyValueApp;
+pub use super::recorded::{Executed, Recorded, SessionEnd};
+pub use super::ticket::Ticket;
+pub use crate::kit::linearizability::{RegisterAction, RegisterCall};

@@ -1,0 +1,140 @@
+//! The paused runtime on which the programs run, and the transport of their clients.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::access::Sender;
+use rivven_cluster::client::Failure;
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::{Caller, Reply, Request};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_cluster::quic::{
+    BoxFuture, Client, ClientConfig, JoinConfig, JoinError, SimulatedTransport, Welcome,
+};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::session::Ticket;
+use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, advance, sleep_until};
+
+use super::event::{Attempt, FIRST_CLIENT};
+use crate::cluster::workload::stage::WorkloadEnvironment;
+use crate::cluster::world::identities::{Holder, credentials, node_id};
+use crate::cluster::world::names::{Address, Names};
+
+pub(super) type Outcome = Result<Reply, Failure>;
+
+/// The programs of a run, while any of them runs.
+pub(super) struct Running {
+    pub(super) runtime: Runtime,
+    pub(super) origin: Instant,
+    pub(super) task: JoinHandle<()>,
+    pub(super) outbox: Outbox,
+    /// Programs that wait for a reply, by the number of the request.
+    pub(super) waiting: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    pub(super) arrived: Vec<(u64, Outcome)>,
+    /// Tickets of those requests that are commands in a session.
+    pub(super) tickets: BTreeMap<u64, Ticket>,
+    /// Time of the next turn, in milliseconds.
+    pub(super) due: u64,
+}
+
+/// The requests of all clients of the programs.
+#[derive(Clone)]
+pub(super) struct Outbox(pub(super) Arc<Mutex<RequestQueues>>);
+
+#[derive(Default)]
+pub(super) struct RequestQueues {
+    /// ID of the node on each host, without the spare one.
+    pub(super) ids: Vec<u64>,
+    pub(super) clients: u64,
+    pub(super) requests: u64,
+    pub(super) unsent: Vec<(Attempt, Request, Instant, oneshot::Sender<Outcome>)>,
+}
+
+struct Transport {
+    outbox: Outbox,
+    client: u64,
+    sender: Sender,
+    is_closed: AtomicBool,
+}
+
+impl SimulatedTransport for Transport {
+    fn ask(&self, to: &PeerName, request: Request, connected_by: Instant) -> BoxFuture<Outcome> {
+        let (sender, receiver) = oneshot::channel();
+        if !self.is_closed.load(Ordering::Relaxed) {
+            let mut mail = lock(&self.outbox.0);
+            mail.requests += 1;
+            let attempt = Attempt::new(self.client, (mail.requests, 1), Address::of(to).node);
+            mail.unsent.push((Attempt { sender: self.sender, ..attempt }, request, connected_by, sender));
+        }
+        Box::pin(async {
+            receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
+        })
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+}
+
+impl WorkloadEnvironment for Outbox {
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
+        let mut mail = lock(&self.0);
+        let client = FIRST_CLIENT + mail.clients;
+        mail.clients += 1;
+        // Each client begins with another node.
+        let count = to_u64(mail.ids.len());
+        let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
+        let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
+        let (credentials, role) = (credentials(holder, 0), holder.principal.role());
+        let sender = holder.principal.name().map_or(role.into(), |_| credentials.sender());
+        let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
+        Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)
+    }
+
+    fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
+        let mut key = [0; 32];
+        seed.stream("key", 0).fill(&mut key);
+        let host = Address::of(&config.members[usize::from(key[0]) % config.members.len()]).node;
+        let member = node_id(lock(&self.0).ids[to_usize(host - 1)]);
+        let member = self.client(Caller::Node(member), Duration::from_secs(2), seed);
+        Box::pin(async move { config.enroll_simulated(&member, key).await })
+    }
+}
+
+impl Running {
+    /// Records the ticket of a request. Returns a command in flight whose result it lets the cluster discard.
+    pub(super) fn discarded_by(&mut self, request: u64, ticket: Ticket, is_renewal: bool) -> Option<u64> {
+        self.tickets.extend((!is_renewal).then_some((request, ticket)));
+        self.tickets
+            .retain(|request, _| self.waiting.get(request).is_some_and(|program| !program.is_closed()));
+        let earlier = self.tickets.values().filter(|other| other.session == ticket.session);
+        earlier
+            .map(|other| other.number)
+            .find(|number| *number < ticket.oldest && ticket.number != Ticket::END)
+    }
+
+    /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
+    pub(super) fn take_turn(&mut self, now: u64) -> bool {
+        let Running { runtime, origin, task, waiting, arrived, .. } = self;
+        let now = *origin + Duration::from_millis(now);
+        runtime.block_on(async {
+            // The clock jumps, so that no task sees a time that is long past.
+            advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
+            for (request, outcome) in arrived.drain(..) {
+                waiting.remove(&request).map(|program| program.send(outcome));
+            }
+            // A paused clock moves on only when all tasks wait.
+            sleep_until(now).await;
+            if !task.is_finished() {
+                return false;
+            }
+            task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            true
+        })
+    }
+}
