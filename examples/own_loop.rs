@@ -17,8 +17,9 @@ use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutp
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
 use rivven_cluster::kv::{self, KeyValue};
 use rivven_cluster::proto::machine::Machine;
-use rivven_cluster::proto::node::{Caller, Config, Durable, Input, LinkState, Node, Output, Peer};
-use rivven_cluster::proto::node::{Reply, Request};
+use rivven_cluster::proto::node::{Caller, Config, LinkState, MemoryStorage, Peer, Reply, Request, Storage};
+use rivven_cluster::proto::node::{NodeInput, NodeMachine, NodeOutput};
+use rivven_cluster::proto::time::WallSeconds;
 use rivven_cluster::proto::{rng::Seed, session::Proposal, time::Instant};
 
 const NODES: u64 = 3;
@@ -31,23 +32,21 @@ fn name(node: u64) -> PeerName {
     format!("node{node}.example:9093").parse().expect("a host and a port")
 }
 
-/// Starts a node from its disk. The seed must differ between nodes and between starts.
-fn start(node: u64, disk: &Durable, now: Instant) -> Node<KeyValue> {
-    let config =
-        Config::new(id(node), name(node), (1..=NODES).filter(|peer| *peer != node).map(name).collect());
-    let seed = Seed::new(disk.boot.value() * NODES + node);
-    Node::start(config, seed, disk.clone(), KeyValue::default(), now)
-        .expect("a disk that only this node has written")
+/// Returns the number of the node at an address.
+fn node_at(address: &PeerName) -> u64 {
+    (1..=NODES).find(|node| *address == name(*node)).expect("one of the three")
 }
+
+type Node = NodeMachine<KeyValue>;
 
 /// Everything outside the nodes: the clock, the network and the disks.
 #[derive(Default)]
 struct World {
     now: Instant,
     /// Inputs in flight, each with the node that receives it.
-    under_way: VecDeque<(u64, Input)>,
+    under_way: VecDeque<(u64, NodeInput)>,
     /// The durable state of each node.
-    disks: BTreeMap<u64, Durable>,
+    disks: BTreeMap<u64, MemoryStorage>,
     /// Requests that are pending at the nodes, each with the client's request ID and attempt number.
     asked: BTreeMap<RequestId, (u64, u64)>,
     /// Replies on their way to the client.
@@ -55,44 +54,62 @@ struct World {
 }
 
 impl World {
+    /// Starts a node from its disk. The seed must differ between nodes and between starts.
+    fn start(&mut self, number: u64) -> Node {
+        let peers = (1..=NODES).filter(|peer| *peer != number).map(name).collect();
+        let config = Config::new(id(number), name(number), peers);
+        let durable = self.disks.entry(number).or_default().recover().expect("memory does not fail");
+        let seed = Seed::new(durable.boot.value() * NODES + number);
+        let mut node = NodeMachine::start(config, seed, durable, KeyValue::default(), self.now)
+            .expect("a disk that only this node has written");
+        self.drain(number, &mut node);
+        node
+    }
+
     /// Performs all outputs of a node.
-    fn drain(&mut self, number: u64, node: &mut Node<KeyValue>) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the outputs of later releases")]
+    fn drain(&mut self, number: u64, node: &mut Node) {
         while let Some(output) = node.poll() {
             match output {
-                Output::Write(batch) => {
-                    self.disks.entry(number).or_default().apply(&batch);
-                    self.under_way.push_back((number, Input::Written(batch.id)));
+                NodeOutput::Send { to, message } => {
+                    let to = match to {
+                        Peer::Node(node) => node.value(),
+                        Peer::Address(address) => node_at(&address),
+                    };
+                    self.under_way.push_back((to, NodeInput::message(id(number), message)));
                 }
-                Output::Send { to, message } => {
-                    let to = (1..=NODES)
-                        .find(|peer| to == Peer::Node(id(*peer)) || to == Peer::Address(name(*peer)));
-                    self.under_way.extend(to.map(|to| (to, Input::Message { from: id(number), message })));
+                // A connection comes up at once, and never breaks.
+                NodeOutput::Dial(address) => {
+                    let up = LinkState::Up { node: id(node_at(&address)) };
+                    self.under_way.push_back((number, NodeInput::link(address, up)));
                 }
-                // All connections are up from the start, and gossip and partitions are off.
-                Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Read { .. } => {}
-                Output::Reply { id, reply } => self.replies.push((id, reply)),
-                Output::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
-                // This only announces a job, which `poll_job` returns below.
-                Output::BuildSnapshot => {}
-                // A later batch contains the snapshot, and `Durable::apply` keeps it.
-                Output::SaveSnapshot(_) => self.under_way.push_back((number, Input::SnapshotSaved)),
+                NodeOutput::Reply { id, reply } => self.replies.push((id, reply.into())),
+                // A real driver runs these two on other threads.
+                NodeOutput::Store(task) => {
+                    let disk = self.disks.entry(number).or_default();
+                    self.under_way.push_back((number, task.run(disk)));
+                }
+                NodeOutput::Job(job) => self.under_way.push_back((number, job.run())),
+                NodeOutput::ReadWallClock => {
+                    let time = WallSeconds(0).plus(self.now.saturating_since(Instant::ORIGIN));
+                    self.under_way.push_back((number, NodeInput::wall_clock(time)));
+                }
+                NodeOutput::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
+                NodeOutput::Stop(result) => panic!("node {number} stops: {result:?}"),
+                _ => {}
             }
-        }
-        // A real driver runs each job on another thread.
-        while let Some(job) = node.poll_job() {
-            self.under_way.push_back((number, job.run()));
         }
     }
 
     /// Handles the next event: an input in flight, or else the earliest deadline.
-    fn step(&mut self, nodes: &mut BTreeMap<u64, Node<KeyValue>>, client: &mut ClientMachine) {
+    fn step(&mut self, nodes: &mut BTreeMap<u64, Node>, client: &mut ClientMachine) {
         let number = match self.under_way.pop_front() {
             Some((number, input)) => {
                 nodes.get_mut(&number).expect("a node").handle(self.now, input);
                 number
             }
             None => {
-                let due = |(number, node): (&u64, &Node<KeyValue>)| Some((node.deadline()?, *number));
+                let due = |(number, node): (&u64, &Node)| Some((node.deadline()?, *number));
                 let (at, number) = nodes.iter().filter_map(due).min().expect("some node has a deadline");
                 if let Some(wakes) = client.deadline().filter(|wakes| *wakes <= at) {
                     self.now = self.now.max(wakes);
@@ -111,18 +128,10 @@ impl World {
         }
     }
 
-    /// Reports to a node that it is connected to all others.
-    fn connect(&mut self, number: u64) {
-        for peer in (1..=NODES).filter(|peer| *peer != number) {
-            let up = Input::Link { name: name(peer), state: LinkState::Up { node: id(peer) } };
-            self.under_way.push_back((number, up));
-        }
-    }
-
     /// Submits a request to the client, and runs the loop until it completes.
     fn ask(
         &mut self,
-        nodes: &mut BTreeMap<u64, Node<KeyValue>>,
+        nodes: &mut BTreeMap<u64, Node>,
         client: &mut ClientMachine,
         id: u64,
         request: Request,
@@ -133,11 +142,10 @@ impl World {
             while let Some(output) = client.poll() {
                 match output {
                     ClientOutput::Send { id, attempt, to, request } => {
-                        let node = (1..=NODES).find(|node| to == name(*node)).expect("one of the three");
                         let request_id = RequestId::new(id << 16 | attempt);
                         self.asked.insert(request_id, (id, attempt));
-                        let input = Input::Request { id: request_id, from: Caller::Client, request };
-                        self.under_way.push_back((node, input));
+                        let input = NodeInput::request(request_id, Caller::Client, request.into());
+                        self.under_way.push_back((node_at(&to), input));
                     }
                     ClientOutput::Done { result, .. } => return result,
                 }
@@ -149,17 +157,13 @@ impl World {
 
 fn main() -> Result<(), ClientError> {
     let mut world = World::default();
-    let empty = Durable::default();
-    let mut nodes: BTreeMap<u64, _> =
-        (1..=NODES).map(|node| (node, start(node, &empty, world.now))).collect();
-    (1..=NODES).for_each(|number| world.connect(number));
+    let mut nodes: BTreeMap<u64, Node> = (1..=NODES).map(|number| (number, world.start(number))).collect();
     let mut client = ClientMachine::new(Nodes::new((1..=NODES).map(name).collect()), Seed::new(9));
     for cup in 0..5 {
         if cup == 3 {
             // The crash loses the inputs that were in flight to the node.
             world.under_way.retain(|(number, _)| *number != 1);
-            nodes.insert(1, start(1, &world.disks[&1], world.now));
-            world.connect(1);
+            nodes.insert(1, world.start(1));
             println!("{:>10}  node 1 crashed and restarted", world.now);
         }
         let command = kv::Command::Put { key: "tea".into(), value: format!("cup {cup}").into() };
@@ -171,6 +175,6 @@ fn main() -> Result<(), ClientError> {
     let tea = world.ask(&mut nodes, &mut client, 5, Request::Query { query: "tea".into() })?;
     let Reply::Answer { answer, .. } = tea else { panic!("unexpected reply to a query: {tea:?}") };
     assert_eq!(kv::Answer::decode(&answer), Ok(kv::Answer::Value(Some("cup 4".into()))));
-    assert!(world.disks.values().all(|disk| disk.snapshot.is_some()), "all three are members");
+    assert!(nodes.values().all(|node| node.membership().is_some()), "all three are members");
     Ok(())
 }

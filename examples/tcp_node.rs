@@ -1,4 +1,4 @@
-//! The sans-IO `Node` over TCP, with one file as its disk. It uses threads and the standard library, and no async runtime.
+//! A sans-IO node over TCP, with one file as its disk. It uses threads and the standard library, and no async runtime.
 //!
 //! Start three processes, each in its own terminal:
 //!
@@ -9,8 +9,10 @@
 //! ```
 //!
 //! Type `put KEY VALUE` on the leader, or `get KEY` on any node. Acknowledged writes survive SIGKILL of all processes.
+//! `sleep MILLISECONDS` keeps the state machines of all nodes busy, which causes no election. Clients connect to the same
+//! port as peers, and can also use watches and locks.
 //!
-//! The example does not authenticate its peers. A production driver must, because the node trusts the IDs that it is given.
+//! The example authenticates no peer and no client. A production driver must, because the node trusts the IDs that it is given.
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "a driver performs the IO")]
 
 use std::collections::BTreeMap;
@@ -23,17 +25,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
-use rivven_cluster::KeyValue;
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
-use rivven_cluster::kv::{Answer, Command};
+use rivven_cluster::kv::{Answer, Command, WithMap};
 use rivven_cluster::proto::machine::Machine;
-use rivven_cluster::proto::node::{Caller, Config, Durable, Input, LinkState, Message, Node, Output, Peer};
-use rivven_cluster::proto::node::{Reply, Request, WriteBatch};
+use rivven_cluster::proto::node::{Caller, Config, LinkState, Peer, Reply, Request};
+use rivven_cluster::proto::node::{Durable, Storage, StorageError, StoreTask, WriteBatch};
+use rivven_cluster::proto::node::{NodeInput, NodeJob, NodeMachine, NodeOutput};
+use rivven_cluster::proto::node::{OpaqueMessage, OpaqueReply, OpaqueRequest};
+use rivven_cluster::proto::partition::{log, replica::io::Batch};
+use rivven_cluster::proto::time::{Instant, WallSeconds};
 use rivven_cluster::proto::wire::{FRAME_BYTES_MAX, codec};
-use rivven_cluster::proto::{rng::Seed, session::Proposal, time::Instant};
+use rivven_cluster::proto::{raft::Snapshot, rng::Seed, session::Proposal};
+use rivven_cluster::state_machine::Context;
+use rivven_cluster::{Replicated, Typed};
+use serde::{Deserialize, Serialize};
 
 /// Capacity of the node's input queue, and of the send queue of each connection.
 const QUEUE: usize = 1024;
@@ -41,10 +49,36 @@ const QUEUE: usize = 1024;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a blocked read or write closes its connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which a job of the state machine ends its batch, so that the first callers get their replies.
+const SLICE: Duration = Duration::from_millis(10);
 
-/// The queue through which all other threads pass inputs to the node.
-type Inbox = SyncSender<Input>;
+/// What the other threads pass to the node's thread.
+enum Arrival {
+    Input(NodeInput),
+    /// A request, and the channel for its reply.
+    Request(OpaqueRequest, Sender<OpaqueReply>),
+}
 
+type Inbox = SyncSender<Arrival>;
+
+/// A state machine whose commands take as many milliseconds as they say. It runs beside the key-value store.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Sleeper;
+
+impl Replicated for Sleeper {
+    type Command = u64;
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, millis: u64) {
+        thread::sleep(Duration::from_millis(millis));
+    }
+
+    fn query(&self, _query: ()) {}
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the outputs of later releases")]
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [id, path, address, peers @ ..] = arguments.as_slice() else {
@@ -54,73 +88,111 @@ fn main() -> Result<(), Box<dyn Error>> {
     let peers = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?;
     let config = Config::new(id, address.parse()?, peers);
 
-    let (inbox, inputs) = mpsc::sync_channel(QUEUE);
+    let (inbox, arrivals) = mpsc::sync_channel(QUEUE);
     listen(TcpListener::bind(address)?, id, inbox.clone());
-    // A second process would replace the file, and this one would keep writing to the unlinked copy.
-    let lock = File::create(format!("{path}.lock"))?;
-    lock.try_lock().map_err(|error| format!("{path} is in use: {error}"))?;
-    let (durable, disk) = open_disk(std::path::absolute(path)?, inbox.clone())?;
-    // The node emits `Dial` only for addresses that are not in its configuration.
-    let mut links: BTreeMap<PeerName, Link> =
-        config.peers.iter().map(|name| (name.clone(), dial(name.clone(), id, inbox.clone()))).collect();
+    let mut storage = FileStorage::open(std::path::absolute(path)?)?;
+    let durable = storage.recover()?;
+    let store = start_worker(inbox.clone(), move |task: StoreTask| task.run(&mut storage));
+    let executor = start_worker(inbox.clone(), |job: NodeJob| {
+        let began = std::time::Instant::now();
+        job.run_while(|| began.elapsed() < SLICE)
+    });
     read_commands(inbox.clone());
 
     let origin = std::time::Instant::now();
     let now = || Instant::ORIGIN + origin.elapsed();
     // The seed must differ between nodes and between starts. `RandomState` is seeded by the operating system.
     let seed = Seed::new(RandomState::new().hash_one(id));
-    let mut node = Node::start(config, seed, durable, KeyValue::default(), now())?;
+    let mut node =
+        NodeMachine::start(config, seed, durable, WithMap::new(Typed::<Sleeper>::default()), now())?;
+    let mut links = BTreeMap::new();
+    let mut callers: BTreeMap<RequestId, Sender<OpaqueReply>> = BTreeMap::new();
+    let mut last_request = RequestId::default();
     loop {
         while let Some(output) = node.poll() {
             match output {
-                Output::Write(batch) => disk.send(batch)?,
-                // A later batch contains the snapshot, and this store writes whole batches.
-                Output::SaveSnapshot(_) => node.handle(now(), Input::SnapshotSaved),
-                Output::Send { to, message } => send(&links, &to, message),
-                Output::Dial(name) => _ = links.insert(name.clone(), dial(name, id, inbox.clone())),
-                Output::HangUp(name) => _ = links.remove(&name),
+                NodeOutput::Send { to, message } => send(&links, &to, message),
+                NodeOutput::Dial(name) => _ = links.insert(name.clone(), dial(name, id, inbox.clone())),
+                NodeOutput::HangUp(name) => _ = links.remove(&name),
+                NodeOutput::Reply { id, reply } => _ = callers.remove(&id).map(|caller| caller.send(reply)),
+                NodeOutput::Store(task) => store.send(task)?,
+                NodeOutput::Job(job) if job.uses_state_machine() => executor.send(job)?,
+                NodeOutput::Job(job) => {
+                    let inbox = inbox.clone();
+                    thread::spawn(move || _ = inbox.send(Arrival::Input(job.run())));
+                }
+                NodeOutput::ReadWallClock => node.handle(now(), NodeInput::wall_clock(wall_clock())),
                 // Printing can block. A production driver leaves that to another thread.
-                Output::Reply { reply, .. } => println!("{}", describe(reply)),
-                Output::Event(event) => println!("{event:?}"),
-                // This only announces a job, which `poll_job` returns below.
-                Output::BuildSnapshot => {}
-                Output::Gossip(_) | Output::Read { .. } => unreachable!("gossip and partitions are off"),
+                NodeOutput::Event(event) => println!("{event:?}"),
+                NodeOutput::Stop(result) => return Ok(result?),
+                // Gossip is off, and there are no certificates for a policy to revoke.
+                _ => {}
             }
-        }
-        while let Some(job) = node.poll_job() {
-            let inbox = inbox.clone();
-            thread::spawn(move || _ = inbox.send(job.run()));
-        }
-        if let Some(halt) = node.halted() {
-            return Err(halt.clone().into());
         }
         // Inputs come before timers, so that a process that was paused first sees the heartbeats that are queued.
         let wait = node.deadline().map_or(Duration::MAX, |deadline| deadline.saturating_since(now()));
-        for input in inputs.recv_timeout(wait).into_iter().chain(inputs.try_iter().take(QUEUE)) {
-            node.handle(now(), input);
+        for arrival in arrivals.recv_timeout(wait).into_iter().chain(arrivals.try_iter().take(QUEUE)) {
+            match arrival {
+                Arrival::Input(input) => node.handle(now(), input),
+                Arrival::Request(request, caller) => {
+                    last_request = last_request.next();
+                    callers.insert(last_request, caller);
+                    node.handle(now(), NodeInput::request(last_request, Caller::Client, request));
+                }
+            }
         }
         node.handle_timeout(now());
     }
 }
 
-/// Turns each line of the standard input into a request.
-fn read_commands(inbox: Inbox) {
+/// Starts a thread that runs one task after the other, and passes each result to the node.
+fn start_worker<T: Send + 'static>(
+    inbox: Inbox,
+    mut run: impl FnMut(T) -> NodeInput + Send + 'static,
+) -> Sender<T> {
+    let (worker, tasks) = mpsc::channel();
     thread::spawn(move || {
-        for (id, line) in (1..).map(RequestId::new).zip(io::stdin().lines().map_while(Result::ok)) {
-            let request = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
-                ["put", key, value] => {
-                    let put = Command::Put { key: key.to_owned().into(), value: value.to_owned().into() };
-                    Request::Propose(Proposal::Command(put.encode()))
-                }
-                ["get", key] => Request::Query { query: key.to_owned().into() },
-                _ => {
-                    eprintln!("expected `put KEY VALUE` or `get KEY`");
-                    continue;
-                }
-            };
-            _ = inbox.send(Input::Request { id, from: Caller::Client, request });
+        for task in tasks {
+            _ = inbox.send(Arrival::Input(run(task)));
         }
     });
+    worker
+}
+
+fn wall_clock() -> WallSeconds {
+    WallSeconds::from_unix(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
+}
+
+/// Passes a request to the node, and waits for the reply.
+fn ask(inbox: &Inbox, request: OpaqueRequest) -> io::Result<OpaqueReply> {
+    let (caller, reply) = mpsc::channel();
+    _ = inbox.send(Arrival::Request(request, caller));
+    reply.recv().map_err(io::Error::other)
+}
+
+/// Turns each line of the standard input into a request, and prints the reply.
+fn read_commands(inbox: Inbox) {
+    thread::spawn(move || {
+        for line in io::stdin().lines().map_while(Result::ok) {
+            match parse(&line).map(|request| ask(&inbox, request.into())) {
+                Some(Ok(reply)) => println!("{}", describe(reply.into())),
+                Some(Err(_)) => return,
+                None => eprintln!("expected `put KEY VALUE`, `get KEY` or `sleep MILLISECONDS`"),
+            }
+        }
+    });
+}
+
+fn parse(line: &str) -> Option<Request> {
+    let command = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+        ["get", key] => return Some(Request::Query { query: key.to_owned().into() }),
+        ["put", key, value] => {
+            Command::Put { key: key.to_owned().into(), value: value.to_owned().into() }.encode()
+        }
+        ["sleep", millis] => Typed::<Sleeper>::command(&millis.parse().ok()?),
+        _ => return None,
+    };
+    Some(Request::Propose(Proposal::Command(command)))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other requests")]
@@ -136,17 +208,18 @@ fn describe(reply: Reply) -> String {
     }
 }
 
-// The network. A node sends on the connections that it has dialed, and receives on those that it has accepted.
+// The network. A node sends messages on the connections that it has dialed, and receives on those that it has accepted.
+// Both ends first send their node ID, which is `None` for a client.
 
 /// An outgoing connection. Dropping it ends its thread.
 struct Link {
-    queue: SyncSender<Message>,
+    queue: SyncSender<OpaqueMessage>,
     /// ID of the node that answers at this address, or 0 while the connection is down.
     peer: Arc<AtomicU64>,
 }
 
 /// Queues a message without blocking. The message is dropped if the peer is down or slow; the protocols retry.
-fn send(links: &BTreeMap<PeerName, Link>, to: &Peer, message: Message) {
+fn send(links: &BTreeMap<PeerName, Link>, to: &Peer, message: OpaqueMessage) {
     let link = match to {
         Peer::Address(name) => links.get(name),
         Peer::Node(id) => links.values().find(|link| link.peer.load(Relaxed) == id.value()),
@@ -164,11 +237,11 @@ fn dial(name: PeerName, own: NodeId, inbox: Inbox) -> Link {
     thread::spawn(move || {
         let report = |id, state| {
             peer.store(id, Relaxed);
-            _ = inbox.send(Input::Link { name: name.clone(), state });
+            _ = inbox.send(Arrival::Input(NodeInput::link(name.clone(), state)));
         };
         let connect = || {
             let stream = TcpStream::connect(name.as_str())?;
-            let node = greet(&stream, own)?;
+            let node = greet(&stream, own)?.ok_or(ErrorKind::InvalidData)?;
             report(node.value(), LinkState::Up { node });
             transmit(&stream, &messages)
         };
@@ -185,7 +258,7 @@ fn dial(name: PeerName, own: NodeId, inbox: Inbox) -> Link {
 }
 
 /// Writes messages until the link is dropped. `None` is a keepalive, which resets the receiver's read timeout.
-fn transmit(mut stream: &TcpStream, messages: &Receiver<Message>) -> io::Result<()> {
+fn transmit(mut stream: &TcpStream, messages: &Receiver<OpaqueMessage>) -> io::Result<()> {
     loop {
         match messages.recv_timeout(INTERVAL) {
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -204,49 +277,84 @@ fn listen(listener: TcpListener, own: NodeId, inbox: Inbox) {
 }
 
 fn receive(stream: &TcpStream, own: NodeId, inbox: &Inbox) -> io::Result<()> {
-    let from = greet(stream, own)?;
+    let Some(from) = greet(stream, own)? else { return serve_client(stream, inbox) };
     let mut reader = BufReader::new(stream);
     loop {
         let body = read_frame(&mut reader, FRAME_BYTES_MAX)?;
         if let Some(message) = codec::decode(&body).map_err(io::Error::other)? {
-            _ = inbox.send(Input::Message { from, message });
+            _ = inbox.send(Arrival::Input(NodeInput::message(from, message)));
         }
     }
 }
 
+/// Replies to one request after the other. A client opens another connection for each concurrent request.
+fn serve_client(mut stream: &TcpStream, inbox: &Inbox) -> io::Result<()> {
+    loop {
+        let request =
+            OpaqueRequest::decode(&read_frame(stream, FRAME_BYTES_MAX)?).map_err(io::Error::other)?;
+        stream.write_all(&frame(&ask(inbox, request)?))?;
+    }
+}
+
 /// Exchanges node IDs, because messages do not name their sender. With TLS, take the ID from the certificate instead.
-fn greet(mut stream: &TcpStream, own: NodeId) -> io::Result<NodeId> {
+fn greet(mut stream: &TcpStream, own: NodeId) -> io::Result<Option<NodeId>> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    stream.write_all(&frame(&own))?;
+    stream.write_all(&frame(&Some(own)))?;
     codec::decode(&read_frame(stream, FRAME_BYTES_MAX)?).map_err(io::Error::other)
 }
 
 // The disk. The file is a sequence of write batches.
 
-/// Recovers the node's state, and starts the thread that writes its batches.
-fn open_disk(path: PathBuf, inbox: Inbox) -> io::Result<(Durable, Sender<WriteBatch>)> {
-    let recovered = recover(&path)?;
-    // Rewriting drops a torn tail, and syncs data that the previous process left only in the page cache.
-    let mut file = rewrite(&path, &recovered)?;
-    let mut state = recovered.clone();
-    let (disk, batches) = mpsc::channel::<WriteBatch>();
-    thread::spawn(move || {
-        for batch in batches {
-            state.apply(&batch);
-            let synced = if batch.snapshot.is_some() || batch.compact.is_some() {
-                rewrite(&path, &state).map(|compacted| file = compacted)
-            } else {
-                file.write_all(&frame(&batch)).and_then(|()| file.sync_data())
-            };
-            _ = inbox.send(match synced {
-                Ok(()) => Input::Written(batch.id),
-                Err(error) => Input::WriteFailed { id: batch.id, reason: error.to_string() },
-            });
-        }
-    });
-    Ok((recovered, disk))
+struct FileStorage {
+    path: PathBuf,
+    file: File,
+    /// The result of all batches in the file.
+    state: Durable,
+    _lock: File,
+}
+
+impl FileStorage {
+    fn open(path: PathBuf) -> io::Result<FileStorage> {
+        // A second process would replace the file, and this one would keep writing to the unlinked copy.
+        let lock = File::create(path.with_added_extension("lock"))?;
+        lock.try_lock()
+            .map_err(|error| io::Error::other(format!("{} is in use: {error}", path.display())))?;
+        let state = recover(&path)?;
+        // Rewriting drops a torn tail, and syncs data that the previous process left only in the page cache.
+        let file = rewrite(&path, &state)?;
+        Ok(FileStorage { path, file, state, _lock: lock })
+    }
+
+    fn failure(&self, reason: impl ToString) -> StorageError {
+        StorageError::Failed { place: self.path.display().to_string(), reason: reason.to_string() }
+    }
+}
+
+impl Storage for FileStorage {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        Ok(self.state.clone())
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.state.apply(batch);
+        let synced = if batch.snapshot.is_some() || batch.compact.is_some() {
+            rewrite(&self.path, &self.state).map(|compacted| self.file = compacted)
+        } else {
+            self.file.write_all(&frame(batch)).and_then(|()| self.file.sync_data())
+        };
+        synced.map_err(|error| self.failure(error))
+    }
+
+    fn read(&mut self, _read: &log::Read) -> Result<Vec<Batch>, StorageError> {
+        Err(self.failure("it keeps no records, because partitions are off"))
+    }
+
+    /// Does nothing, because a later batch contains the snapshot, and this store writes whole batches.
+    fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 fn recover(path: &Path) -> io::Result<Durable> {
@@ -284,7 +392,7 @@ fn rewrite(path: &Path, state: &Durable) -> io::Result<File> {
 
 const HEADER_BYTES: usize = 16;
 
-fn frame(value: &impl serde::Serialize) -> Vec<u8> {
+fn frame(value: &impl Serialize) -> Vec<u8> {
     let body = codec::encode(value);
     [&body.len().to_le_bytes()[..], &checksum(&body), &body].concat()
 }

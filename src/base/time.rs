@@ -82,6 +82,12 @@ impl WallSeconds {
     /// Value for an unknown time.
     pub const UNKNOWN: WallSeconds = WallSeconds(u32::MAX);
 
+    /// Converts seconds since the Unix epoch. A time outside the range of this type becomes its nearest end.
+    #[must_use]
+    pub fn from_unix(seconds: u64) -> WallSeconds {
+        WallSeconds(u32::try_from(seconds.saturating_sub(WALL_ORIGIN_UNIX)).unwrap_or(u32::MAX))
+    }
+
     /// Adds `time`, rounded down to whole seconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, time: Duration) -> WallSeconds {

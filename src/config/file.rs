@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::http::Port;
 use super::prepare::prepare;
-use super::{Runnable, Settings, TlsPaths, decode, template};
+use super::{Parsed, Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
@@ -21,6 +21,7 @@ use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
+use crate::quic::NodeSettings;
 use crate::quic::{
     Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, OnEvent,
     RaftNode, RaftNodeError,
@@ -142,8 +143,8 @@ impl NodeFile {
         let wrong =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
-        let settings =
-            Settings::parse(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
+        let Parsed { settings, scrub_rate } =
+            Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
         let runnable = settings.runnable().map_err(|error| wrong(&error))?;
         Ok(NodeFile {
             path: path.to_owned(),
@@ -151,7 +152,7 @@ impl NodeFile {
             runnable,
             founds: false,
             authority: path.with_file_name(AUTHORITY),
-            scrub_rate: super::partitioning::scrub_rate(&text),
+            scrub_rate,
         })
     }
 
@@ -180,37 +181,42 @@ impl NodeFile {
     {
         let file = self.clone();
         let (credentials, first_token) = blocking(move || file.read_others()).await?;
-        let own = self.clone();
-        let NodeFile { path, settings, runnable, founds, authority, scrub_rate } = self;
         let open = |address| {
-            Ok::<_, NodeFileError>((
-                address,
-                Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?,
-            ))
+            let port = Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
+            Ok::<_, NodeFileError>((address, port))
         };
-        let (port, files, shared) = (
-            settings.metrics_address.map(open).transpose()?,
-            runnable.tls.files(),
-            template::shared(&settings),
-        );
-        let builder = prepare(settings, runnable, credentials.clone(), founds || first_token.is_some());
-        let mut node = RaftNode::launch(builder, None, Some(shared), state_machine, observer).await?;
-        if let Some(rate) = scrub_rate {
-            node.handle().request(Caller::Operator, Request::scrub_rate(rate)).await;
-        }
+        let port = self.settings.metrics_address.map(open).transpose()?;
+        let settings = self.node_settings(credentials.clone(), first_token.is_some());
+        let mut node = RaftNode::launch(settings, None, state_machine, observer).await?;
         if let Some((address, port)) = port {
             let mut served =
                 port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;
             node.spawn(async move { served.closed().await });
         }
         let renewal = node.certificate_reloader().clone();
+        let files = self.runnable.tls.files();
         node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
-        node.spawn(sign(node.client().clone(), authority));
-        node.spawn(remember_members(node.handle().clone(), own));
+        node.spawn(sign(node.client().clone(), self.authority.clone()));
+        node.spawn(remember_members(node.handle().clone(), self.clone()));
         if let Some(request) = first_token {
-            node.spawn(record_first_token(node.handle().clone(), request, path.with_file_name(FIRST_TOKEN)));
+            node.spawn(record_first_token(
+                node.handle().clone(),
+                request,
+                self.path.with_file_name(FIRST_TOKEN),
+            ));
         }
         Ok(node)
+    }
+
+    /// Returns the settings of the node. The first node of a new cluster need not reach itself.
+    pub(super) fn node_settings(&self, credentials: Credentials, is_first_node: bool) -> NodeSettings {
+        let builder =
+            prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
+        NodeSettings {
+            scrub_rate: self.scrub_rate,
+            shared: Some(template::shared(&self.settings)),
+            ..builder.into()
+        }
     }
 
     /// Reads the certificates, and the request for the first token of a new cluster.

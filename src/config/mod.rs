@@ -221,6 +221,20 @@ struct Gossip {
     suspect_timeout_ms: Option<Spanned<u64>>,
 }
 
+/// Everything in a configuration file. [`Settings`] cannot grow, so later keys are beside it.
+struct Parsed {
+    settings: Settings,
+    scrub_rate: Option<u64>,
+}
+
+impl Parsed {
+    fn read(text: &str, folder: &Path) -> Result<Parsed, ConfigError> {
+        let cluster = read(text)?.cluster;
+        let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s);
+        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate })
+    }
+}
+
 impl Settings {
     /// Parses and validates the text of a configuration file. Relative paths are resolved against `folder`.
     ///
@@ -228,7 +242,10 @@ impl Settings {
     ///
     /// [`ConfigError`] for the first problem.
     pub fn parse(text: &str, folder: &Path) -> Result<Settings, ConfigError> {
-        let cluster = read(text)?.cluster;
+        Parsed::read(text, folder).map(|parsed| parsed.settings)
+    }
+
+    fn of_section(cluster: Cluster, folder: &Path) -> Result<Settings, ConfigError> {
         let timing = timing(&cluster.raft)?;
         let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
         let limits = limits::of_requests(

@@ -42,7 +42,7 @@ pub(super) struct Section {
     fetch_wait_max_ms: Option<Spanned<u64>>,
     moves_per_node: Option<Spanned<u64>>,
     moves_total: Option<Spanned<u64>>,
-    scrub_bytes_per_s: Option<u64>,
+    pub(super) scrub_bytes_per_s: Option<u64>,
 }
 
 /// Default number of points of a node on the ring.
@@ -78,11 +78,6 @@ pub(super) fn read(
         replication_factor,
         min_in_sync,
     })
-}
-
-/// Returns the rate of the scrub in the text of a valid file, if it sets one.
-pub(super) fn scrub_rate(text: &str) -> Option<u64> {
-    super::read(text).ok()?.cluster.partitioning?.scrub_bytes_per_s
 }
 
 fn replicas(given: &Section) -> Result<replicas::Settings, ConfigError> {

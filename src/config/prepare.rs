@@ -27,8 +27,8 @@ pub fn prepare(
     let bind = settings.bind_address;
     let gossip =
         settings.gossip.map(|given| gossip(given, &runnable.advertise_address, bind.ip(), &credentials));
-    let is_stable = founds || !runnable.advertise_address.has_name();
-    let address_cache_time = if is_stable { Duration::ZERO } else { Limits::NAME_CACHE_TIME };
+    let address_cache_time =
+        if founds { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
     let config = Config {
         id: settings.node_id,
         address: runnable.advertise_address,

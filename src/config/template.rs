@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use super::Parsed;
 use super::{Settings, TlsPaths, edit};
 use crate::base::id::{NodeId, PeerName};
 use crate::quic::{Setting, SharedSettings};
@@ -194,7 +195,8 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn spelled_out(text: &str) -> Option<String> {
-    Some(Settings::parse(text, Path::new("")).ok()?.effective_with(super::partitioning::scrub_rate(text)))
+    let Parsed { settings, scrub_rate } = Parsed::read(text, Path::new("")).ok()?;
+    Some(settings.effective_with(scrub_rate))
 }
 
 /// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.

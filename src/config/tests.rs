@@ -1,6 +1,7 @@
 //! Tests for reading the configuration file, and for its error messages.
 
 use super::*;
+use crate::quic::{MemoryBudget, NodeSettings, RaftConfig};
 
 const PUBLISHED: &str = r#"cluster:
   node_id: 1
@@ -129,7 +130,7 @@ fn partitioning_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap().partitioning.unwrap();
     assert_eq!((plain.virtual_nodes, plain.replication_factor, plain.min_in_sync), (128, 3, None));
     let library = crate::node::Partitioning::default();
-    let replicas = crate::quic::MemoryBudget::MIN.replicas(library.replicas);
+    let replicas = MemoryBudget::MIN.replicas(library.replicas);
     assert_eq!(plain.node, crate::node::Partitioning { replicas, ..library });
     let more = "    replication_factor: 5\n    min_in_sync: 4\n    weight: 7\n    fence_delay_ms: 4000\n    \
                 silence_max_ms: 20000\n    unfence_hold_ms: 100\n    replace_after_s: 0\n    moves_per_node: 3\n    \
@@ -167,7 +168,7 @@ fn budget_of_one_gib_gives_the_defaults_of_the_library() {
 #[test]
 fn limits_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap();
-    let budget = crate::quic::MemoryBudget::MIN;
+    let budget = MemoryBudget::MIN;
     let defaults = (budget.connections(ConnectionLimits::default()), budget.limits(Limits::default()));
     assert_eq!((plain.connections, plain.limits, plain.metrics_address), (defaults.0, defaults.1, None));
     let with = |lines: &str| PUBLISHED.replace("  raft:", &format!("  limits:\n{lines}  raft:"));
@@ -387,4 +388,32 @@ fn key_in_place_of_a_path_or_a_name_is_never_quoted() {
         assert_hides(&key.parse::<ClusterName>().unwrap_err(), &body);
         assert_hides(&key.parse::<PeerName>().unwrap_err(), &body);
     }
+}
+
+/// Returns the settings of a node whose file has the required keys, and these.
+fn node_settings(more: &str) -> NodeSettings {
+    let folder = tempfile::tempdir().unwrap();
+    let required = "cluster:\n  node_id: 1\n  bind_address: 127.0.0.1:9094\n  data_dir: data\n  tls: {ca: a, cert: b, key: c}\n";
+    std::fs::write(folder.path().join("node.yaml"), [required, more].concat()).unwrap();
+    let (of_code, _) = RaftConfig::default().into_settings(None).unwrap();
+    NodeFile::read(&folder.path().join("node.yaml")).unwrap().node_settings(of_code.credentials, false)
+}
+
+/// A file has a smaller budget and a flight recorder, which both were released.
+#[test]
+fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder() {
+    let compared = |settings: NodeSettings| {
+        let NodeSettings { config, bind, connections, recorder, index_bytes, scrub_rate, .. } = settings;
+        format!("{:#?}", (config, bind, connections, recorder, index_bytes, scrub_rate))
+    };
+    let config = RaftConfig { partitioning: Some(Default::default()), ..RaftConfig::default() };
+    for (budget, key) in [(None, "  memory_bytes: 1073741824\n"), (Some(MemoryBudget::MIN), "")] {
+        let of_file = node_settings(&format!("{key}  partitioning: {{}}\n  recorder: {{enabled: false}}\n"));
+        assert_eq!(compared(of_file), compared(config.clone().into_settings(budget).unwrap().0));
+    }
+}
+
+#[test]
+fn scrub_rate_of_a_file_is_a_setting_of_its_node() {
+    assert_eq!(node_settings("  partitioning: {scrub_bytes_per_s: 1000}\n").scrub_rate, Some(1000));
 }

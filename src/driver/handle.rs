@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::ReplyTo;
 use super::audit::{AuditLog, Source};
 use crate::application::access::Sender;
 use crate::base::primitives::lock;
@@ -16,6 +15,9 @@ const INBOX_CAPACITY: usize = 1024;
 /// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
 /// number of requests ahead of an input that shares the queue.
 const CALLERS_MAX: usize = 256;
+
+/// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
+pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
 
 /// A message to a node's task. A [`Handle`] sends these, and the [`Driver`](super::Driver) receives them.
 pub enum Inbound {

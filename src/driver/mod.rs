@@ -21,7 +21,6 @@ mod demand;
 mod disk;
 mod executor;
 mod handle;
-mod held_queries;
 mod log;
 pub mod meter;
 mod pool;
@@ -31,12 +30,11 @@ mod storage_thread;
 mod timer;
 pub mod watch;
 
+use core::ops::ControlFlow;
 use core::task::{Context, Poll};
-use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::mpsc;
-use tokio::time::Instant as TokioInstant;
 
 use self::audit::AuditLog;
 use self::demand::Demand;
@@ -47,14 +45,15 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{Halt, Input, Job, Lane, Message, Node, Output, Peer};
+use crate::node::{
+    Halt, Input, Job, Lane, Message, Node, NodeInput, NodeMachine, NodeOutput, Output, Peer, StoreOperation,
+};
 use crate::swim;
 
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
-pub use self::handle::{Handle, Inbound, inbox};
-pub use self::held_queries::{HeldQueries, ReplyTo};
+pub use self::handle::{Handle, Inbound, ReplyTo, inbox};
 pub use self::meter::Meter;
 pub use self::runtime::run_dedicated;
 pub use self::storage_thread::Completion;
@@ -79,14 +78,6 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
-/// Interval at which the node receives the wall-clock time.
-const WALL_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which a full disk is checked for free space.
-const ROOM_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum duration of a graceful shutdown.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time by which it is extended while callers wait for committed commands.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The outbound half of a node's network: sends messages to peers on a best-effort basis.
 ///
@@ -257,8 +248,7 @@ impl DriverError {
 /// ```
 ///
 /// Inputs come before timers, so a node that was paused reads the queued heartbeats before it suspects its leader. The
-/// driver also supplies the wall-clock time, holds back the replies to watches until a key changes, checks a full disk
-/// for free space, and logs the node's events. It catches panics of the node and returns them as
+/// driver runs the node as a [`NodeMachine`], and logs its events. It catches panics of the node and returns them as
 /// [`DriverError::Panicked`].
 ///
 /// # Setting up a driver
@@ -270,7 +260,7 @@ impl DriverError {
 /// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
 /// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
 pub struct Driver<S, C, T, D, O> {
-    node: Node<S>,
+    node: NodeMachine<S>,
     transport: T,
     disk: D,
     observer: O,
@@ -280,13 +270,12 @@ pub struct Driver<S, C, T, D, O> {
     clock: C,
     callers: BTreeMap<RequestId, ReplyTo>,
     last_request: RequestId,
-    held_queries: HeldQueries,
     /// Background jobs of the node that are running.
     jobs: Vec<PendingInput>,
-    /// Revision of the policy that the transport has.
-    policy: Option<u64>,
     audit: AuditLog,
     demand: Demand,
+    /// Whether [`Handle::shutdown`] was called. After only an [`Input::Leave`], the driver keeps running.
+    is_shutting_down: bool,
 }
 
 impl<S, C, T, D, O> Driver<S, C, T, D, O>
@@ -299,17 +288,16 @@ where
 {
     /// Creates a driver. `node` must have been started with a time from `clock`.
     pub fn new(
-        mut node: Node<S>,
+        node: Node<S>,
         clock: C,
-        transport: T,
+        mut transport: T,
         disk: D,
         observer: O,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Driver<S, C, T, D, O> {
-        let held_queries = HeldQueries::default();
-        held_queries.attach(&mut node);
-        let mut driver = Driver {
-            node,
+        transport.set_policy(node.policy().1);
+        Driver {
+            node: NodeMachine::connected(node),
             transport,
             disk,
             observer,
@@ -318,14 +306,11 @@ where
             clock,
             callers: BTreeMap::new(),
             last_request: RequestId::default(),
-            held_queries,
             jobs: Vec::new(),
-            policy: None,
             audit: AuditLog::default(),
             demand: Demand::default(),
-        };
-        driver.pass_on_policy();
-        driver
+            is_shutting_down: false,
+        }
     }
 
     /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
@@ -375,53 +360,27 @@ where
     }
 
     async fn drive(&mut self) -> Result<(), DriverError> {
-        let mut wall_at = TokioInstant::now();
-        let mut room_at = Some(wall_at);
-        // Deadline for leaving, once the node leaves.
-        let mut leaves_by: Option<TokioInstant> = None;
         let mut timer = Timer::new();
-        loop {
-            if TokioInstant::now() >= wall_at {
-                self.handle(Input::WallClock(self.clock.wall()))?;
-                wall_at = TokioInstant::now() + WALL_INTERVAL;
-            }
-            if room_at.is_some_and(|at| TokioInstant::now() >= at) {
-                room_at = self.node.accepts_only_deletions().then(|| TokioInstant::now() + ROOM_INTERVAL);
-                if room_at.is_some() && self.disk.regains_room() {
-                    self.handle(self.node.room_is_back())?;
-                }
-            }
-            self.fire_due(self.clock.now())?;
-            self.drain()?;
-            self.repeat_queries()?;
-            let grace = if self.node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
-            let leaves_at = leaves_by.map(|until| until + grace);
-            if leaves_at.is_some_and(|until| self.node.has_left() || TokioInstant::now() >= until) {
-                return Ok(());
-            }
-            let deadlines = [self.node.deadline(), self.held_queries.deadline()];
-            let deadline = deadlines.into_iter().flatten().min().map(|deadline| self.clock.wake_at(deadline));
-            let wake_at =
-                [deadline, leaves_at, room_at].into_iter().flatten().fold(wall_at, TokioInstant::min);
+        while self.drain()?.is_continue() {
+            let Some(deadline) = self.node.deadline() else { break };
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
                 result = finished(&mut self.jobs) => self.handle(result)?,
                 inbound = next(&mut self.inputs, &mut self.inbox) => {
-                    let Some(inbound) = inbound else { return Ok(()) };
-                    if self.receive(inbound)? {
-                        leaves_by.get_or_insert(TokioInstant::now() + LEAVE_TIMEOUT);
-                    }
+                    let Some(inbound) = inbound else { break };
+                    self.receive(inbound)?;
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
-                () = timer.wait_until(wake_at) => {}
+                () = timer.wait_until(self.clock.wake_at(deadline)) => {}
             }
+            self.fire_due(self.clock.now())?;
         }
+        Ok(())
     }
 
-    /// Passes `first` and the inputs queued behind it to the node. Returns whether the node is to stop.
-    fn receive(&mut self, first: Inbound) -> Result<bool, DriverError> {
-        let mut stops = false;
+    /// Passes `first` and the inputs queued behind it to the node.
+    fn receive(&mut self, first: Inbound) -> Result<(), DriverError> {
         let mut next = Some(first);
         // Peers get at most half of a batch, so that they cannot starve callers.
         let mut inputs = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
@@ -439,20 +398,21 @@ where
                     self.handle(Input::Request { id: self.last_request, from, request })?;
                 }
                 Inbound::Shutdown => {
-                    stops = true;
+                    self.is_shutting_down = true;
                     self.handle(Input::Leave)?;
                 }
             }
         }
-        Ok(stops)
+        Ok(())
     }
 
+    /// Passes an input to the node. Transports, disks and observers all know it as an [`Input`].
     fn handle(&mut self, input: Input) -> Result<(), DriverError> {
         let now = self.clock.now();
         self.observer.input(now, &input);
         self.demand.note(&input, || self.node.indexes());
         let node = &mut self.node;
-        catch_panic(|| node.handle(now, input))
+        catch_panic(|| node.handle(now, NodeInput::of_released(input, node.id())))
     }
 
     fn fire_due(&mut self, now: Instant) -> Result<(), DriverError> {
@@ -464,94 +424,76 @@ where
         Ok(())
     }
 
-    /// Performs all outputs of the node.
-    fn drain(&mut self) -> Result<(), DriverError> {
-        self.act_on_all()?;
-        self.pass_on_policy();
-        self.held_queries.settle(&mut self.node, self.clock.now());
-        // The observer may look at the state machine, so its job begins only afterwards.
-        let node = &mut self.node;
-        while let Some(job) = catch_panic(|| node.poll_job_on_copy())? {
-            match job {
-                Job::Snapshot(job) => self.disk.build(job),
-                Job::Background(job) => self.jobs.push(self.disk.run(job)),
+    /// Performs all outputs of the node. Breaks when its graceful shutdown has ended.
+    fn drain(&mut self) -> Result<ControlFlow<()>, DriverError> {
+        let now = self.clock.now();
+        let mut undelivered = BTreeSet::new();
+        loop {
+            let Driver { node, observer, .. } = self;
+            let output = catch_panic(|| node.poll_observed(|output| observer.output(now, output)))?;
+            match output {
+                None => return Ok(ControlFlow::Continue(())),
+                Some(NodeOutput::Send { to, message }) => undelivered.extend(self.send(to, message.into())),
+                Some(NodeOutput::Dial(name)) => self.transport.dial(name),
+                Some(NodeOutput::HangUp(name)) => self.transport.hang_up(&name),
+                Some(NodeOutput::Gossip(output)) => self.transport.gossip(output),
+                Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
+                Some(NodeOutput::Reply { id, reply }) => {
+                    if let Some(reply_to) = self.callers.remove(&id) {
+                        catch_panic(|| reply_to(reply.into()))?;
+                    }
+                }
+                Some(NodeOutput::Store(task)) => self.start_operation(task.into_operation())?,
+                Some(NodeOutput::Job(job)) => match job.into_released(node.id()) {
+                    Job::Snapshot(job) => self.disk.build(job),
+                    Job::Background(job) => self.jobs.push(self.disk.run(job)),
+                },
+                Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
+                Some(NodeOutput::Event(event)) => log::event(&event, node, &self.audit),
+                Some(NodeOutput::Settled) => {
+                    catch_panic(|| observer.settled(self.clock.now(), node))?;
+                    if let Some(peer) = undelivered.pop_first() {
+                        self.handle(Input::Unreachable(peer))?;
+                    }
+                }
+                Some(NodeOutput::Stop(result)) => {
+                    result.map_err(DriverError::Halted)?;
+                    if self.is_shutting_down {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
             }
         }
-        if let Some(task) = catch_panic(|| node.poll_upkeep())? {
-            let (own, result) = (node.status().node, self.disk.upkeep(task));
-            self.jobs.push(Box::pin(async move { Input::upkeep_done(own, result.await) }));
-        }
-        let (now, observer) = (self.clock.now(), &mut self.observer);
-        catch_panic(|| observer.settled(now, node))?;
-        if let Some(job) = catch_panic(|| node.take_task_job())? {
-            self.jobs.push(self.disk.run(job));
-        }
-        match self.node.halted() {
-            Some(halt) => Err(DriverError::Halted(halt.clone())),
-            None => Ok(()),
+    }
+
+    /// Sends a message. Returns its recipient if the node is to learn that it was dropped.
+    fn send(&mut self, to: Peer, message: Message) -> Option<NodeId> {
+        // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
+        let is_reported = message.lane() != Lane::Records;
+        let is_dropped = self.transport.send(&to, message).is_err();
+        match to {
+            Peer::Node(node) if is_dropped && is_reported => Some(node),
+            Peer::Node(_) | Peer::Address(_) => None,
         }
     }
 
-    fn pass_on_policy(&mut self) {
-        let (revision, policy) = self.node.policy();
-        if self.policy.replace(revision) != Some(revision) {
-            self.transport.set_policy(policy);
-        }
-    }
-
-    /// Passes the queries that wait no longer to the node again.
-    fn repeat_queries(&mut self) -> Result<(), DriverError> {
-        let due = self.held_queries.take_due();
-        if due.is_empty() {
-            return Ok(());
-        }
-        due.into_iter().try_for_each(|input| self.handle(input))?;
-        self.drain()
-    }
-
-    fn act_on_all(&mut self) -> Result<(), DriverError> {
-        let mut undelivered = Vec::new();
-        loop {
-            self.act(&mut undelivered)?;
-            let Some(node) = undelivered.pop() else { return Ok(()) };
-            undelivered.retain(|other| *other != node);
-            self.handle(Input::Unreachable(node))?;
-        }
-    }
-
-    fn act(&mut self, undelivered: &mut Vec<NodeId>) -> Result<(), DriverError> {
-        let (node, now) = (&mut self.node, self.clock.now());
-        while let Some(output) = catch_panic(|| node.poll())? {
-            self.observer.output(now, &output);
-            match output {
-                Output::Write(batch) if self.demand.is_idle_during(&batch) => {
-                    self.disk.submit_while_idle(batch)
+    fn start_operation(&mut self, operation: StoreOperation) -> Result<(), DriverError> {
+        match operation {
+            StoreOperation::Write(batch) if self.demand.is_idle_during(&batch) => {
+                self.disk.submit_while_idle(batch)
+            }
+            StoreOperation::Write(batch) => self.disk.submit(batch),
+            StoreOperation::Read { id, read } => self.disk.read(id, read),
+            StoreOperation::Save(snapshot) => self.disk.save(snapshot),
+            StoreOperation::Upkeep(task) => {
+                let own = self.node.id();
+                let result = self.disk.upkeep(task);
+                self.jobs.push(Box::pin(async move { Input::upkeep_done(own, result.await) }));
+            }
+            StoreOperation::CheckRoom => {
+                if self.disk.regains_room() {
+                    self.handle(self.node.room_is_back())?;
                 }
-                Output::Write(batch) => self.disk.submit(batch),
-                Output::Read { id, read } => self.disk.read(id, read),
-                Output::SaveSnapshot(snapshot) => self.disk.save(snapshot),
-                // `poll_job` returns its job after the drain.
-                Output::BuildSnapshot => {}
-                Output::Send { to, message } => {
-                    // Followers request records again, and a full queue for records does not mean that the peer is
-                    // unreachable.
-                    let is_reported = message.lane() != Lane::Records;
-                    let dropped = self.transport.send(&to, message).is_err();
-                    if let (Peer::Node(node), true) = (to, dropped && is_reported) {
-                        undelivered.push(node);
-                    }
-                }
-                Output::Dial(name) => self.transport.dial(name),
-                Output::HangUp(name) => self.transport.hang_up(&name),
-                Output::Gossip(output) => self.transport.gossip(output),
-                Output::Reply { id, reply } => {
-                    if !self.held_queries.holds(id, node, now)
-                        && let Some(reply_to) = self.callers.remove(&id)
-                    {
-                        catch_panic(|| reply_to(reply))?;
-                    }
-                }
-                Output::Event(event) => log::event(&event, node, &self.audit),
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::Step;
-use crate::application::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
+use crate::application::state_machine::{Frozen, Hashes, QueryContext, Replay, RestoreError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::compat::said::Playback;
 
@@ -54,8 +54,9 @@ impl StateMachine for StandIn {
         self.0.deadline()
     }
 
-    fn recorded_change(&self) -> Option<Bytes> {
-        Some(self.0.answer())
+    /// Returns an empty prefix, because the recording says which queries a change has released.
+    fn waits_for(&self, _query: &[u8]) -> Option<Bytes> {
+        self.0.is_waiting_query().then(Bytes::new)
     }
 
     fn snapshot(&self) -> Bytes {
@@ -71,8 +72,8 @@ impl StateMachine for StandIn {
         self.0.restored()
     }
 
-    fn recorded_verdict(&self) -> Option<Result<(), String>> {
-        Some(self.0.verdict().map_or(Ok(()), Err))
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(&self.0)
     }
 
     fn recorded_hashes(&self) -> Option<Hashes> {

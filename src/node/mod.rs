@@ -108,14 +108,17 @@ pub use self::api::{
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
     WriteBatch,
 };
-#[cfg(feature = "driver-core")]
-pub(crate) use self::executor::host::Signal;
+pub use self::interface::io::{NodeInput, NodeOutput};
+pub use self::interface::job::NodeJob;
+pub use self::interface::machine::NodeMachine;
+pub use self::interface::memory::MemoryStorage;
+pub use self::interface::opaque::{OpaqueMessage, OpaqueReply, OpaqueRequest};
+pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
+pub use self::interface::store_task::{StoreOperation, StoreTask};
 pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;
-#[cfg(feature = "driver-core")]
-pub(crate) use self::requests::replies::Query;
 pub use crate::cluster_state::about::{Difference, MachineStatus};
 pub use crate::cluster_state::enrollment::{JoinStage, PendingJoin};
 
@@ -277,6 +280,12 @@ impl<S: StateMachine> Node<S> {
         Ok(node)
     }
 
+    /// Limits the scrub of a node that has had no input yet.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn set_scrub_rate(&mut self, bytes_per_second: u64) {
+        self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
+    }
+
     /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.
     ///
     /// # Panics
@@ -401,6 +410,7 @@ impl<S: StateMachine> Node<S> {
             self.route();
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() {
+            self.repeat_released_queries();
             self.answer_some();
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.is_offloaded {

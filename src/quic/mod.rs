@@ -88,7 +88,8 @@ pub use self::connection::renewal::{CertificateReloader, CredentialFiles, Renewa
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
 pub use self::join::newcomer::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
-pub use self::node::launch::{LaunchError, NodeBuilder, Parts, RunningNode, resolve};
+pub use self::node::builder::NodeBuilder;
+pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
 pub use self::node::memory::MemoryBudget;
 pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
 pub use self::node::transport::{QuicTransport, TransportError};
@@ -117,7 +118,10 @@ pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 #[doc(hidden)]
 pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
 #[cfg(feature = "config")]
-pub(crate) use self::node::boxed::{BoxedMachine, OnEvent};
+pub(crate) use self::node::{
+    boxed::{BoxedMachine, OnEvent},
+    settings::NodeSettings,
+};
 
 /// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].
 ///

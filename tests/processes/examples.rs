@@ -7,78 +7,140 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
+use rivven_cluster::id::PeerName;
+use rivven_cluster::kv::Range;
 use tempfile::TempDir;
+
+use crate::tcp_client;
 
 /// Maximum duration of a test.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const BINARY: &str = env!("CARGO_BIN_EXE_rivven-cluster");
+/// The example, and the one of release 0.1.3, which drives `Node`.
+const TCP_NODES: [&str; 2] = ["tcp_node", "released_tcp_node"];
 
 /// The second restart reads what was appended after the first one had dropped the torn tail.
 #[test]
 fn tcp_node_keeps_acknowledged_writes_after_sigkill_with_a_torn_tail() {
-    let mut nodes = Processes::new("tcp_node");
-    nodes.start_nodes();
-    nodes.request("put tea green", "committed");
-    nodes.kill_all();
+    for mut nodes in TCP_NODES.map(Processes::new) {
+        nodes.start_nodes();
+        nodes.request("put tea green", "committed");
+        nodes.kill_all();
 
-    for id in 1..=3 {
-        let mut bytes = fs::read(nodes.log(id)).expect("a log");
-        // The header of a frame, and the first bytes of its body.
-        bytes.extend_from_within(..20);
-        fs::write(nodes.log(id), bytes).expect("a writable log");
+        for id in 1..=3 {
+            let mut bytes = fs::read(nodes.log(id)).expect("a log");
+            // The header of a frame, and the first bytes of its body.
+            bytes.extend_from_within(..20);
+            fs::write(nodes.log(id), bytes).expect("a writable log");
+        }
+        nodes.start_nodes();
+        assert_eq!(nodes.request("get tea", "value"), "value: green");
+        nodes.request("put tea black", "committed");
+        nodes.kill_all();
+
+        nodes.start_nodes();
+        assert_eq!(nodes.request("get tea", "value"), "value: black");
     }
-    nodes.start_nodes();
-    assert_eq!(nodes.request("get tea", "value"), "value: green");
-    nodes.request("put tea black", "committed");
-    nodes.kill_all();
-
-    nodes.start_nodes();
-    assert_eq!(nodes.request("get tea", "value"), "value: black");
 }
 
 #[test]
 fn tcp_node_fails_over_when_the_leader_is_killed() {
-    let mut nodes = Processes::new("tcp_node");
-    nodes.start_nodes();
-    nodes.request("put tea green", "committed");
-    nodes.kill(nodes.leader.expect("a leader has committed the command"));
-    nodes.request("put milk none", "committed");
-    assert_eq!(nodes.request("get tea", "value"), "value: green");
+    for mut nodes in TCP_NODES.map(Processes::new) {
+        nodes.start_nodes();
+        nodes.request("put tea green", "committed");
+        nodes.kill(nodes.leader.expect("a leader has committed the command"));
+        nodes.request("put milk none", "committed");
+        assert_eq!(nodes.request("get tea", "value"), "value: green");
+    }
 }
 
 #[test]
 fn tcp_node_does_not_start_on_a_damaged_log() {
-    let mut nodes = Processes::new("tcp_node");
-    // Without followers, both commands must be in this node's file.
-    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-    nodes.request("put tea green", "committed");
-    nodes.request("put tea black", "committed");
-    nodes.kill_all();
+    for mut nodes in TCP_NODES.map(Processes::new) {
+        // Without followers, both commands must be in this node's file.
+        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+        nodes.request("put tea green", "committed");
+        nodes.request("put tea black", "committed");
+        nodes.kill_all();
 
-    let mut bytes = fs::read(nodes.log(1)).expect("a log");
-    let value = bytes.windows(5).position(|window| window == b"green").expect("the first value");
-    bytes[value] ^= 1;
-    fs::write(nodes.log(1), bytes).expect("a writable log");
-    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-    nodes.wait_for(&[(1, "is damaged")]);
+        let mut bytes = fs::read(nodes.log(1)).expect("a log");
+        let value = bytes.windows(5).position(|window| window == b"green").expect("the first value");
+        bytes[value] ^= 1;
+        fs::write(nodes.log(1), bytes).expect("a writable log");
+        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+        nodes.wait_for(&[(1, "is damaged")]);
+    }
 }
 
 #[test]
 fn tcp_node_rejects_a_file_that_another_process_uses() {
-    let mut nodes = Processes::new("tcp_node");
-    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-    nodes.request("put tea green", "committed");
-    nodes.start(2, ["2".to_owned(), nodes.log(1), nodes.address(2)]);
-    nodes.wait_for(&[(2, "is in use")]);
-    nodes.request("put tea black", "committed");
-    nodes.kill_all();
+    for mut nodes in TCP_NODES.map(Processes::new) {
+        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+        nodes.request("put tea green", "committed");
+        nodes.start(2, ["2".to_owned(), nodes.log(1), nodes.address(2)]);
+        nodes.wait_for(&[(2, "is in use")]);
+        nodes.request("put tea black", "committed");
+        nodes.kill_all();
 
-    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-    assert_eq!(nodes.request("get tea", "value"), "value: black");
+        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+        assert_eq!(nodes.request("get tea", "value"), "value: black");
+    }
+}
+
+#[test]
+fn tcp_node_serves_a_watch_a_lock_and_a_slow_state_machine_without_an_election() {
+    let mut nodes = Processes::new("tcp_node");
+    nodes.start_nodes();
+    nodes.request("put tea green", "committed");
+    let addresses: Vec<PeerName> = nodes.addresses.values().map(|address| address.parse().unwrap()).collect();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _inside = runtime.enter();
+    let (holder, _) = tcp_client::connect(addresses.clone(), 1);
+    let (waiter, requests) = tcp_client::connect(addresses.clone(), 2);
+    let terms = async || {
+        let mut terms = Vec::new();
+        for address in &addresses {
+            terms.push(holder.status(address).await.unwrap().raft.unwrap().term);
+        }
+        terms
+    };
+    let lifetime = Duration::from_secs(60);
+    let guard = runtime.block_on(holder.lock("kettle", lifetime)).unwrap();
+    let mut watch = runtime.block_on(waiter.watch(Range::key("tea"), None)).unwrap();
+    let watching = tokio::spawn(async move { watch.next().await });
+    let locking = tokio::spawn(async move { waiter.lock("kettle", lifetime).await });
+    let before = runtime.block_on(terms());
+
+    // This is more than twice the longest election timeout.
+    nodes.request("sleep 2500", "committed");
+    assert_eq!(runtime.block_on(terms()), before);
+
+    // A node that did not hold the two queries would answer hundreds of them in this time.
+    let sent = requests.load(Ordering::Relaxed);
+    thread::sleep(Duration::from_secs(1));
+    let further = requests.load(Ordering::Relaxed) - sent;
+    assert!(further < 20, "{further} requests");
+    assert!(!watching.is_finished() && !locking.is_finished());
+
+    nodes.request("put tea black", "committed");
+    let changes = runtime.block_on(watching).unwrap().unwrap().changes;
+    assert_eq!(changes.iter().map(|change| &change.key[..]).collect::<Vec<_>>(), [b"tea"]);
+    let token = guard.token();
+    runtime.block_on(guard.release()).unwrap();
+    assert!(runtime.block_on(locking).unwrap().unwrap().token() > token);
+}
+
+#[test]
+fn own_loop_of_the_last_release_still_works() {
+    let example = Path::new(BINARY).with_file_name("examples/released_own_loop");
+    let output = Command::new(example).output().expect("it is built");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains("command 4 is committed"), "{output:?}");
 }
 
 #[test]

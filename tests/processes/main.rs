@@ -26,4 +26,5 @@ mod supervision;
 #[path = "../support/processes.rs"]
 mod support;
 mod swim;
+mod tcp_client;
 mod waiting;

@@ -1,8 +1,8 @@
-//! Whole nodes in memory, for tests, fuzzing and benches.
+//! Whole nodes in memory, for tests and benches.
 //!
 //! Messages wait on a wire, and operations at their disks. [`Cluster::pass`] delivers and completes all of them in order. A
 //! test that wants another order, losses or failures takes them from there itself.
-#![expect(dead_code, reason = "each test, fuzz target and bench uses a part of this")]
+#![expect(dead_code, reason = "each test and bench uses a part of this")]
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};

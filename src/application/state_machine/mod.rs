@@ -29,6 +29,7 @@ pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::panics::{CallError, catch_panic};
 pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
+use crate::application::access::Denial;
 use crate::application::access::{Authorizer, Principal};
 #[doc(no_inline)]
 pub use crate::application::history::History;
@@ -438,15 +439,9 @@ pub trait StateMachine {
         None
     }
 
-    /// Returns the result of the next change in a flight recording. Only a replay implements this.
+    /// Returns what else a flight recording has. Only a replay implements this.
     #[doc(hidden)]
-    fn recorded_change(&self) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns the next verdict of the authorizer in a flight recording. Only a replay implements this.
-    #[doc(hidden)]
-    fn recorded_verdict(&self) -> Option<Result<(), String>> {
+    fn replay(&self) -> Option<&dyn Replay> {
         None
     }
 
@@ -455,6 +450,23 @@ pub trait StateMachine {
     fn recorded_hashes(&self) -> Option<Hashes> {
         None
     }
+}
+
+/// The results in a flight recording that a node does not get from one call of [`StateMachine`]. Each method takes the next.
+#[doc(hidden)]
+pub trait Replay {
+    /// Returns the answer to a command, a timer, the end of a session or a new version.
+    fn change(&self) -> Bytes;
+
+    /// Returns the verdict of the authorizer.
+    ///
+    /// # Errors
+    ///
+    /// The recorded denial.
+    fn verdict(&self) -> Result<(), Denial>;
+
+    /// Returns the numbers of the waiting queries that a change has released.
+    fn released(&self) -> Vec<u64>;
 }
 
 /// Hashes by which nodes compare their state machines.

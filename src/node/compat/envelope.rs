@@ -59,8 +59,8 @@ pub(super) enum Tagged {
     ChangePolicy(access::Change),
     /// It is also an item of forwarded proposals.
     Sender(Sender),
-    /// With this, the driver of 0.1.3 repeated a query that had waited.
-    Again(LogIndex, Sender),
+    /// No longer in use. Release 0.1.3 rejects it.
+    Reserved,
 }
 
 impl Tagged {

@@ -15,6 +15,11 @@ pub(in crate::node) fn forwarded(number: u64) -> RequestId {
     RequestId::new(FORWARDED | number)
 }
 
+/// Returns whether an ID is one that only the node may assign.
+pub(in crate::node) fn is_reserved(id: RequestId) -> bool {
+    id.value() >= JOB
+}
+
 pub(super) fn of_job(job: JobId) -> RequestId {
     RequestId::new(JOB | job.value())
 }

@@ -3,7 +3,7 @@
 use super::envelope::{self, Tagged};
 use super::{ids, job, message};
 use crate::application::access::Sender;
-use crate::base::id::{NodeId, RequestId};
+use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::protocol::job::{JobId, JobResult};
 use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
@@ -25,12 +25,6 @@ pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
             if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
                 return incoming;
             }
-            if from == Caller::Node(own)
-                && let Request::QueryStale { query } = &request
-                && let Some((Tagged::Again(seen, sender), bytes)) = Tagged::decode_with_data(query)
-            {
-                return Incoming::Local(LocalInput::Again(id, seen, sender.into(), bytes));
-            }
             Incoming::Request { id, from: Requester::Role(from), request: request.into() }
         }
         Input::Link { name, state } => Incoming::Local(LocalInput::Link { name, state }),
@@ -46,12 +40,6 @@ pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
         Input::SnapshotSaved => store(StoreResult::SnapshotSaved),
         Input::SnapshotFailed { reason } => store(StoreResult::SnapshotFailed { reason }),
     }
-}
-
-/// Returns the ID of a request, or of a result that travels as one.
-pub(in crate::node) fn request_id(input: &Input) -> Option<RequestId> {
-    let Input::Request { id, .. } = input else { return None };
-    input.announced_sender().is_none().then_some(*id)
 }
 
 /// Decodes a request with an ID that no driver assigns to a caller.
@@ -99,17 +87,6 @@ pub(in crate::node) fn room_is_back(node: NodeId, now: Instant) -> Input {
 }
 
 impl Input {
-    pub(crate) fn again(
-        id: RequestId,
-        from: Caller,
-        seen: crate::base::id::LogIndex,
-        sender: Sender,
-        query: &[u8],
-    ) -> Input {
-        let query = Tagged::Again(seen, sender).encode_with_data(query);
-        Input::Request { id, from, request: Request::QueryStale { query } }
-    }
-
     /// Creates the input that reports the result of the task of [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) to `node`.
     #[must_use]
     pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {

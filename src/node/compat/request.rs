@@ -65,7 +65,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::Exported(..)
         | Tagged::Upkeep(_)
         | Tagged::Sender(_)
-        | Tagged::Again(..) => return RemoteRequest::Illegal,
+        | Tagged::Reserved => return RemoteRequest::Illegal,
     })
 }
 

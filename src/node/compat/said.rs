@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::envelope;
-use crate::application::state_machine::{Hashes, RestoreError};
+use crate::application::access::Denial;
+use crate::application::state_machine::{Hashes, Replay, RestoreError};
 use crate::node::Said;
 
 /// Copies the values until the recorder takes them.
@@ -50,9 +51,19 @@ impl Tap {
         self.push(|| Said::Restored(Ok(())));
     }
 
-    /// Records the verdict of the authorizer: the reason for a denial, if there is one.
-    pub(in crate::node) fn verdict(&self, denial: Option<&str>) {
-        self.outcome(denial);
+    /// Records that a query waits for a change.
+    pub(in crate::node) fn waiting_query(&self) {
+        self.push(|| Said::State(Bytes::new()));
+    }
+
+    /// Records the waiting queries that a change has released. A redacted recording could not match their keys.
+    pub(in crate::node) fn released(&self, numbers: &[u64]) {
+        // The first byte of an option is never that of another kind of envelope, unlike the length of a long list.
+        self.push(|| Said::Answer(envelope::encode(&Some(numbers))));
+    }
+
+    pub(in crate::node) fn verdict(&self, verdict: &Result<(), Denial>) {
+        self.push(|| Said::Restored(verdict.as_ref().copied().map_err(Denial::to_string)));
     }
 
     pub(in crate::node) fn deadline(&self, deadline: Option<Duration>) {
@@ -120,9 +131,8 @@ impl Playback {
         self.take_if(|said| *said == Said::Restored(Ok(()))).is_some()
     }
 
-    /// Returns the reason for a denial, if there is one.
-    pub(crate) fn verdict(&self) -> Option<String> {
-        self.outcome()
+    pub(crate) fn is_waiting_query(&self) -> bool {
+        self.take_if(|said| matches!(said, Said::State(_))).is_some()
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
@@ -170,5 +180,19 @@ impl Playback {
             self.missed.set(self.missed.get() + 1);
         }
         said
+    }
+}
+
+impl Replay for Playback {
+    fn change(&self) -> Bytes {
+        self.answer()
+    }
+
+    fn verdict(&self) -> Result<(), Denial> {
+        self.outcome().map_or(Ok(()), |reason| Err(Denial::new(reason)))
+    }
+
+    fn released(&self) -> Vec<u64> {
+        envelope::decode::<Option<Vec<u64>>>(&self.answer()).flatten().unwrap_or_default()
     }
 }

@@ -21,7 +21,10 @@ pub(in crate::node) fn change(
     context: &Context,
     effect: Effect<'_>,
 ) -> Result<Bytes, CallError> {
-    let perform = || machine.recorded_change().map_or_else(|| effect.perform(context, machine), Ok);
+    let perform = || match machine.replay() {
+        Some(replay) => Ok(replay.change()),
+        None => effect.perform(context, machine),
+    };
     let answer = catch_panic(perform)?.map_err(|error| CallError::new(error.into_message()))?;
     // Only a command can return the error of a database.
     let stored = machine.stored().filter(|_| !matches!(effect, Effect::Command(_)));
@@ -42,12 +45,12 @@ pub(in crate::node) fn progress(machine: &impl StateMachine, after: Option<LogIn
     Progress { deadline: catch_panic(|| machine.next_deadline()), keys }
 }
 
-/// What a driver does for the queries of its node.
+/// What a node can do with a query besides answering it at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::node) struct Services {
-    /// It holds back queries that wait for a change.
+    /// Hold it until a key changes.
     pub(in crate::node) holds: bool,
-    /// It runs background jobs.
+    /// Run it in a background job.
     pub(in crate::node) runs_jobs: bool,
 }
 

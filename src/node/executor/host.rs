@@ -4,33 +4,23 @@
 //! cases it passes the value to the flight recorder, in the form in which [`StandIn`](crate::flight::StandIn) expects it.
 
 use core::cell::{Cell, OnceCell};
-use core::time::Duration;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Query;
-use super::calls::{self, HashOptions, HashOutcome, QueryOutcome, Services, Unrestored};
+use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
 use super::loan::{Lend, ReturnSlot, lend};
 use super::task::{self, Results, Task};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
-use crate::application::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
-use crate::base::id::{LogIndex, RequestId};
+use crate::application::state_machine::{
+    Context, Decoded, Hashes, QueryContext, Replay, StateMachine, catch_panic,
+};
+use crate::base::id::LogIndex;
 use crate::cluster_state::ledger::{ClusterState, Effect};
 use crate::node::compat::said::Tap;
 use crate::node::context::work::Work;
-
-/// What a driver that holds back waiting queries has to know. No output of the node depends on it.
-#[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]
-pub(crate) enum Signal {
-    /// This query waits for a key with this prefix. The node's reply to it is only a placeholder.
-    Waits { id: RequestId, query: Query, prefix: Bytes },
-    /// These keys have changed after an index. `None` stands for all keys.
-    Changed { after: LogIndex, keys: Option<Vec<Bytes>> },
-}
 
 /// The bytes that a client wants to pass to the state machine.
 #[derive(Clone, Copy)]
@@ -47,16 +37,13 @@ pub(in crate::node) struct Host<S> {
     lend: Option<Lend<S>>,
     /// It stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
-    /// Whether a task was made of the task in progress.
+    /// Whether the pending task has been handed out.
     is_taken: bool,
     results: Results,
     /// Whether the state has changed since its progress was last asked for.
     has_changed: bool,
     /// Whether a snapshot has replaced it since then, so that any key may have changed.
     is_replaced: bool,
-    /// Whether the driver holds back waiting queries, and whether it holds any now.
-    pub(in crate::node) holds: (bool, bool),
-    pub(in crate::node) signals: VecDeque<Signal>,
     pub(in crate::node) tap: Tap,
     /// Whether a call whose panic the node does not catch has not returned yet.
     pub(in crate::node) is_in_call: Cell<bool>,
@@ -73,8 +60,6 @@ impl<S> Host<S> {
             results: Results::default(),
             has_changed: false,
             is_replaced: false,
-            holds: (false, false),
-            signals: VecDeque::new(),
             tap: Tap::default(),
             is_in_call: Cell::new(false),
         }
@@ -101,13 +86,14 @@ impl<S: StateMachine> Host<S> {
             ClientPayload::Command(command) => self.authorizer().command(permissions, command),
             ClientPayload::Query(query) => self.authorizer().query(permissions, query),
         };
-        let verdict =
-            self.machine.get().and_then(S::recorded_verdict).unwrap_or_else(|| match catch_panic(check) {
-                Ok(verdict) => verdict.map_err(|denial| denial.to_string()),
-                Err(message) => Err(format!("the authorizer of the state machine panicked: {message}")),
-            });
-        self.tap.verdict(verdict.as_ref().err().map(String::as_str));
-        verdict.map_err(Denial::new)
+        let verdict = match self.machine.get().and_then(S::replay) {
+            Some(replay) => replay.verdict(),
+            None => catch_panic(check).unwrap_or_else(|panic| {
+                Err(Denial::new(format!("the authorizer of the state machine panicked: {panic}")))
+            }),
+        };
+        self.tap.verdict(&verdict);
+        verdict
     }
 
     fn authorizer(&self) -> &Authorizer {
@@ -170,54 +156,41 @@ impl<S: StateMachine> Host<S> {
         result
     }
 
-    /// Returns the index after which the changed keys are wanted, if they are.
-    pub(in crate::node) fn watched(&self, after: LogIndex) -> Option<LogIndex> {
-        self.holds.1.then_some(after)
-    }
-
-    /// Returns the next deadline of the state machine, if its state has changed after an index.
-    pub(in crate::node) fn progress(
-        &mut self,
-        after: LogIndex,
-    ) -> Option<Result<Option<Duration>, CallError>> {
+    /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched`.
+    pub(in crate::node) fn progress(&mut self, watched: Option<LogIndex>) -> Option<Progress> {
         if !core::mem::take(&mut self.has_changed) {
             return None;
         }
-        let watched = self.watched(after).filter(|_| !self.is_replaced);
-        self.is_replaced = false;
+        let is_replaced = core::mem::take(&mut self.is_replaced);
+        let watched = watched.filter(|_| !is_replaced);
         let progress = self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched));
-        self.signals.extend(self.watched(after).map(|after| Signal::Changed { after, keys: progress.keys }));
         match &progress.deadline {
             Ok(deadline) => self.tap.deadline(*deadline),
             Err(error) => self.tap.failure(&error.message),
         }
-        Some(progress.deadline)
+        Some(progress)
     }
 
-    pub(in crate::node) fn services(&self, runs_jobs: bool) -> Services {
-        Services { holds: self.holds.0, runs_jobs }
+    /// Returns the waiting queries that a change releases: those that `find` returns, except in a replay.
+    pub(in crate::node) fn released(&self, find: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
+        let numbers = self.machine.get().and_then(S::replay).map_or_else(find, Replay::released);
+        self.tap.released(&numbers);
+        numbers
     }
 
-    /// Runs a query. For one that waits, it returns an empty answer.
     pub(in crate::node) fn query(
         &mut self,
-        id: RequestId,
-        query: &Query,
+        query: &[u8],
         context: &QueryContext,
-        runs_jobs: bool,
+        services: Services,
     ) -> QueryOutcome {
         let found = self.results.found.pop_front();
-        let found = found
-            .unwrap_or_else(|| calls::query(self.get(), context, &query.bytes, self.services(runs_jobs)));
+        let found = found.unwrap_or_else(|| calls::query(self.get(), context, query, services));
         match &found {
             QueryOutcome::Answer(answer) => self.tap.answer(answer),
-            QueryOutcome::Waits(_) => self.tap.answer(&Bytes::new()),
+            QueryOutcome::Waits(_) => self.tap.waiting_query(),
             QueryOutcome::Later(_) => self.tap.frozen_query(),
             QueryOutcome::Panicked(error) => self.tap.failure(&error.message),
-        }
-        if let QueryOutcome::Waits(prefix) = &found {
-            self.holds.1 = true;
-            self.signals.push_back(Signal::Waits { id, query: query.clone(), prefix: prefix.clone() });
         }
         found
     }

@@ -156,8 +156,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
     #[must_use]
-    #[doc(hidden)]
-    pub fn owes_answers(&self) -> bool {
+    pub(super) fn owes_answers(&self) -> bool {
         self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_appended_until(indexes.commit))
     }
 
@@ -187,29 +186,13 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-#[cfg(feature = "driver-core")]
 impl<S> Node<S> {
-    /// Tells the node that its driver holds back waiting queries, and whether it holds any now.
-    pub(crate) fn hold_queries(&mut self, holds_any: bool) {
-        self.host.holds = (true, holds_any);
+    /// Makes queries wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
+    #[doc(hidden)]
+    pub fn hold_queries(&mut self) {
+        self.state.waiting_queries.is_enabled = true;
     }
 
-    /// Takes the next signal for such a driver.
-    pub(crate) fn poll_signal(&mut self) -> Option<crate::node::Signal> {
-        self.host.signals.pop_front()
-    }
-
-    pub(crate) fn id(&self) -> crate::base::id::NodeId {
-        self.cx.config.id
-    }
-
-    /// Returns the last index that the state machine has applied.
-    pub(crate) fn applied(&self) -> LogIndex {
-        self.cx.applied
-    }
-}
-
-impl<S> Node<S> {
     /// Starts capturing the state machine's return values for the flight recorder: see `take_said`.
     #[doc(hidden)]
     pub fn overhear(&self) {

@@ -1,4 +1,22 @@
-//! The methods through which a driver reaches a node.
+//! The types through which a driver reaches a node.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `machine` | [`NodeMachine`](super::NodeMachine), whose one `poll` yields everything that a driver must do |
+//! | `io`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
+//! | `storage`, `memory` | The trait of the store that runs its tasks, and a store without a disk |
+//! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
+//! | `inspect` | The read-only methods, which both have |
 
 mod inspect;
+pub(super) mod io;
+pub(super) mod job;
+pub(super) mod machine;
+pub(super) mod memory;
+pub(super) mod opaque;
 mod released;
+pub(super) mod storage;
+pub(super) mod store_task;
+
+#[cfg(test)]
+mod tests;

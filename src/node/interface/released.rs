@@ -1,9 +1,9 @@
-//! The released interface of a node, which translates [`Input`]s and hands out jobs and upkeep through separate methods.
+//! The first interface of a node: an adapter that translates [`Input`]s, and hands out jobs and upkeep through separate methods.
 
 use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{BackgroundJob, Input, Job, Node, Output, Rejection, compat};
+use crate::node::{BackgroundJob, Input, Job, Node, Output, compat};
 use crate::partition::upkeep::Upkeep;
 
 impl<S: StateMachine> Machine for Node<S> {
@@ -11,14 +11,7 @@ impl<S: StateMachine> Machine for Node<S> {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        let rejected = compat::input::request_id(&input).filter(|_| self.halted.is_some());
-        match rejected {
-            Some(id) => {
-                self.note_time(now);
-                self.cx.refuse_request(id, Rejection::Halted);
-            }
-            None => self.step(now, compat::input::decode(input, self.cx.config.id)),
-        }
+        self.step(now, compat::input::decode(input, self.cx.config.id));
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -49,12 +42,11 @@ impl<S: StateMachine> Node<S> {
     /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
     /// loses its leadership.
     pub fn poll_job(&mut self) -> Option<Job> {
-        self.poll_job_on_copy().or_else(|| self.take_task_job().map(Job::Background))
-    }
-
-    /// Like [`poll_job`](Node::poll_job), but leaves out the job that takes the state machine.
-    pub(crate) fn poll_job_on_copy(&mut self) -> Option<Job> {
-        self.take_job().map(Job::Snapshot).or_else(|| self.take_background_job().map(Job::Background))
+        if let Some(job) = self.take_job() {
+            return Some(Job::Snapshot(job));
+        }
+        let work = self.take_work().or_else(|| self.lend_state_machine())?;
+        Some(Job::Background(BackgroundJob::new(self.cx.config.id, work)))
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.

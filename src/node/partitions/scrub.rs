@@ -37,10 +37,10 @@ impl Scrub {
         Scrub { due: Some(now + DELAY), rate: SCRUB_RATE, ..Scrub::default() }
     }
 
-    /// Changes the rate, and ends the present pause.
+    /// Changes the rate, and ends the present pause. A step that is due already still runs, because it may be urgent.
     pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
         self.rate = rate;
-        self.due = (rate > 0).then_some(now);
+        self.due = if rate > 0 { Some(now) } else { self.due.filter(|due| *due <= now) };
     }
 
     /// Brings the next step forward, because the store suspects damage.

@@ -27,6 +27,7 @@ use crate::node::requests::metadata_cache::MetadataCache;
 use crate::node::requests::metadata_watch::MetadataWatchers;
 use crate::node::requests::proposals::Proposals;
 use crate::node::requests::reads::Reads;
+use crate::node::requests::waiting_queries::WaitingQueries;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::state_transfer::StateTransfer;
 use crate::node::snapshots::transfer::Transfers;
@@ -43,6 +44,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) time_keeper: TimeKeeper,
     pub(in crate::node) proposals: Proposals,
     pub(in crate::node) reads: Reads,
+    pub(in crate::node) waiting_queries: WaitingQueries,
     pub(in crate::node) forwards: Forwards,
     pub(in crate::node) transfers: Transfers,
     pub(in crate::node) join: JoinState,
@@ -73,7 +75,7 @@ pub(in crate::node) struct State {
 macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
-            time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
+            time_keeper proposals reads waiting_queries forwards transfers join other_clusters tracker gossiping heartbeat
             control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
             replica_host repair metadata_cache readiness diagnosis leaving)
     };

@@ -21,7 +21,7 @@ use self::message::PeerMessage;
 use self::request::RemoteRequest;
 use super::{Caller, LinkState};
 use crate::application::access::Sender;
-use crate::base::id::{LogIndex, NodeId, PeerName, ReadId, RequestId, WriteId};
+use crate::base::id::{NodeId, PeerName, ReadId, RequestId, WriteId};
 use crate::base::time::WallSeconds;
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::UpkeepResult;
@@ -41,6 +41,7 @@ pub(crate) enum Incoming {
 pub(crate) enum Requester {
     /// Only its role. It is the sender of the last [`LocalInput::Sender`] if that has this role.
     Role(Caller),
+    Named(Arc<Sender>),
 }
 
 /// An input that only the node's own driver can produce.
@@ -58,7 +59,6 @@ pub(crate) enum LocalInput {
     Leave,
     /// The following requests come from this sender.
     Sender(Arc<Sender>),
-    Again(RequestId, LogIndex, Arc<Sender>, bytes::Bytes),
     Store(StoreResult),
 }
 
@@ -83,8 +83,13 @@ pub(crate) enum StoreResult {
         reason: String,
     },
     Upkeep(UpkeepResult),
+    /// A write of a repair has failed.
+    UpkeepFailed {
+        reason: String,
+    },
     /// The disk, which was full, has room again.
     RoomIsBack,
+    StillFull,
 }
 
 /// The part that waits for a read of records, with its own number for that read.

@@ -11,3 +11,4 @@ mod queue;
 pub(super) mod reads;
 pub(super) mod replies;
 pub(super) mod throttle;
+pub(super) mod waiting_queries;

@@ -37,12 +37,12 @@ const STATUS_MAX: usize = 256;
 
 /// A query of the state machine.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Query {
-    pub(crate) sender: Arc<Sender>,
+pub(in crate::node) struct Query {
+    pub(in crate::node) sender: Arc<Sender>,
     #[serde(serialize_with = "payload::plain")]
-    pub(crate) bytes: Bytes,
+    pub(in crate::node) bytes: Bytes,
     /// If it has waited, the index up to which it has missed no change.
-    pub(crate) seen: Option<LogIndex>,
+    pub(in crate::node) seen: Option<LogIndex>,
 }
 
 impl Query {

@@ -141,17 +141,23 @@ impl<S: StateMachine> Node<S> {
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
     pub(super) fn note_progress(&mut self, after: LogIndex) {
-        match self.host.progress(after) {
-            Some(Ok(deadline)) => self.cx.timer = deadline.map(ClusterTime::reaching),
-            Some(Err(error)) => self.halt(Halt::StateMachineFailed(self.failure(error))),
-            None => {}
+        let watched = self.state.waiting_queries.watched(after);
+        let Some(progress) = self.host.progress(watched) else { return };
+        match progress.deadline {
+            Ok(deadline) => self.cx.timer = deadline.map(ClusterTime::reaching),
+            Err(error) => return self.halt(Halt::StateMachineFailed(self.failure(error))),
+        }
+        if let Some(after) = watched {
+            let waiting_queries = &mut self.state.waiting_queries;
+            let released = self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
+            waiting_queries.release(&released, after);
         }
     }
 
     /// Reads the deadline of the state with which the node starts.
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
-        let deadline = self.host.progress(self.cx.applied);
-        let deadline = deadline.unwrap_or_else(|| calls::progress(self.host.get(), None).deadline);
+        let progress = self.host.progress(None);
+        let deadline = progress.unwrap_or_else(|| calls::progress(self.host.get(), None)).deadline;
         self.cx.timer = deadline.map_err(|error| self.failure(error))?.map(ClusterTime::reaching);
         Ok(())
     }

@@ -9,11 +9,12 @@ use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
 use crate::node::compat;
+use crate::node::context::work::Work;
 use crate::node::executor::task::Task;
 use crate::node::executor::{ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{BackgroundJob, Input, Node, Rejection};
+use crate::node::{Input, Node, Rejection};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.
@@ -25,7 +26,7 @@ impl<S: StateMachine> Node<S> {
     /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.
     ///
     /// Call this before the first input. The driver must then run all jobs for which
-    /// [`BackgroundJob::uses_state_machine`] is `true`, preferably on one thread that it keeps. There is at most one at a
+    /// [`uses_state_machine`](crate::node::BackgroundJob::uses_state_machine) is `true`, preferably on one thread that it keeps. There is at most one at a
     /// time. The leader admits commands only as fast as they are applied.
     ///
     /// This has no effect if the state machine [runs inline](StateMachine::runs_inline).
@@ -63,10 +64,10 @@ impl<S: StateMachine> Node<S> {
         Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
     }
 
-    /// Lends the state machine to the job of the pending task.
-    pub(crate) fn take_task_job(&mut self) -> Option<BackgroundJob> {
+    /// Lends the state machine to the work of the pending task.
+    pub(in crate::node) fn lend_state_machine(&mut self) -> Option<Work> {
         let task = self.host.may_lend().then(|| self.task())??;
-        Some(BackgroundJob::new(self.cx.config.id, self.host.lend(task)?))
+        self.host.lend(task)
     }
 
     /// Has a task carried out at the state of the last applied entry: at once, or by the executor.
@@ -161,12 +162,12 @@ impl<S: StateMachine> Node<S> {
             TaskKind::Apply => Task::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: apart_from_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
-                watched: self.host.watched(self.cx.applied),
+                watched: self.state.waiting_queries.watched(self.cx.applied),
             },
             TaskKind::ReadOnly(queued) => Task::ReadOnly {
                 read_only_calls: queued.iter().map(|(.., call)| call.clone()).collect(),
                 context: self.query_context(),
-                services: self.host.services(self.state.control.driver_runs_jobs),
+                services: self.query_services(),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
             TaskKind::HashState => Task::HashState(self.state.comparison.hash_options(&self.cx)),

@@ -1,9 +1,9 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
 use crate::application::state_machine::StateMachine;
+use crate::base::id::WriteId;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
-use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::{Halt, Node};
 
 impl<S: StateMachine> Node<S> {
@@ -22,9 +22,6 @@ impl<S: StateMachine> Node<S> {
             }
             LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
-            LocalInput::Again(id, seen, sender, bytes) => {
-                self.queue_question(id, ReadRequest::State(Query { sender, bytes, seen: Some(seen) }))
-            }
             LocalInput::Store(result) => self.handle_store_result(result),
         }
     }
@@ -59,6 +56,10 @@ impl<S: StateMachine> Node<S> {
                     self.request_snapshot();
                 }
             }
+            StoreResult::UpkeepFailed { reason } => {
+                self.halt(Halt::WriteFailed { id: WriteId::default(), reason })
+            }
+            StoreResult::StillFull => {}
             StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
         }
     }

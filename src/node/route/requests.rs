@@ -9,6 +9,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal};
+use crate::node::compat;
 use crate::node::executor::ReadOnlyCall;
 use crate::node::membership::changes::enrolling::answer_enrollment;
 use crate::node::protocol::Requester;
@@ -24,8 +25,13 @@ use crate::raft::{Role, SoftState};
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Requester, request: RemoteRequest) {
-        let Requester::Role(role) = from;
-        let sender = self.cx.access.sender_of(role);
+        let sender = match from {
+            Requester::Role(role) => self.cx.access.sender_of(role),
+            Requester::Named(_) if compat::ids::is_reserved(id) => {
+                return self.cx.refuse_request(id, Rejection::Forbidden);
+            }
+            Requester::Named(sender) => sender,
+        };
         let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
         match allowed.and_then(|()| self.state.other_clusters.check_request(&self.cx, &request)) {
             Ok(()) => self.serve_request(id, sender, request),

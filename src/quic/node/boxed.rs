@@ -8,6 +8,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use crate::application::access::Authorizer;
+use crate::application::state_machine::Replay;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, Hashes, QueryContext, RestoreError, Rules, StateMachine,
     Stored,
@@ -58,8 +59,7 @@ impl StateMachine for BoxedMachine {
         exchange(self: &mut Self, decoded: &mut Decoded) -> bool;
         verifier(self: &Self) -> Option<Decoder>;
         stored(self: &Self) -> Option<&Stored>;
-        recorded_change(self: &Self) -> Option<Bytes>;
-        recorded_verdict(self: &Self) -> Option<Result<(), String>>;
+        replay(self: &Self) -> Option<&dyn Replay>;
         recorded_hashes(self: &Self) -> Option<Hashes>;
     }
 }

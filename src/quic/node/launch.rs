@@ -1,4 +1,4 @@
-//! Starts a node from its configuration, over QUIC and with a segment log on disk.
+//! Starts a node from its settings, over QUIC and with a segment log on disk.
 //!
 //! This file contains all of the wiring. An application that needs another transport or event loop can assemble the
 //! same parts in its own way.
@@ -6,52 +6,25 @@
 use core::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
-use super::memory::{MemoryBudget, index_bytes};
+use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName};
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
-    Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage,
-    StorageError, SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store,
-    watched,
+    Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, StorageError,
+    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
 };
 use crate::flight::Key;
-use crate::node::{Caller, Config, Durable, Node, StartError};
+use crate::node::{Caller, Durable, Node, StartError};
 use crate::quic::server::newcomers::JoinQueue;
-use crate::quic::{
-    BoxFuture, CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport,
-    TransportError,
-};
+use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 
-/// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
-///
-/// This is the layer below [`RaftNode`](crate::RaftNode), which most applications use instead. It starts no client, and
-/// the node does not serve join requests. Create a builder with [`new`](Self::new), set its fields, and call
-/// [`start`](Self::start) or [`start_on`](Self::start_on).
-#[derive(Clone, Debug)]
-pub struct NodeBuilder {
-    /// Configuration of the node. Gossip, if enabled, uses the IP address of `bind` and the port of the gossip
-    /// address.
-    pub config: Config,
-    /// Socket address on which the node listens.
-    pub bind: SocketAddr,
-    /// Directory for the node's data; created if it does not exist.
-    pub data_dir: PathBuf,
-    /// Certificate and private key of the node, and the certificate authorities that it trusts.
-    pub credentials: Credentials,
-    /// Limits on connections and requests from clients and peers.
-    pub limits: ConnectionLimits,
-    /// Settings of the flight recorder; `None` disables it.
-    pub recorder: Option<recorder::Settings>,
-}
-
-/// The sockets, store and clock for [`NodeBuilder::start_on`].
+/// The sockets, store and clock for [`NodeBuilder::start_on`](crate::quic::NodeBuilder::start_on).
 pub struct Parts<St, C> {
     /// The environment of the node's main endpoint, including the socket on which it listens.
     #[doc(alias = "environment")]
@@ -66,7 +39,7 @@ pub struct Parts<St, C> {
     pub clock: C,
 }
 
-/// A node that a [`NodeBuilder`] has started.
+/// A node that a [`NodeBuilder`](crate::quic::NodeBuilder) has started.
 ///
 /// The node runs in its own task, and keeps running if this value is dropped. Stop it with [`Handle::shutdown`].
 pub struct RunningNode {
@@ -82,7 +55,7 @@ pub struct RunningNode {
     pub recorder: Option<recorder::Trigger>,
 }
 
-/// The reason why a [`NodeBuilder`] failed to start a node. No stored data is lost.
+/// The reason why a [`NodeBuilder`](crate::quic::NodeBuilder) failed to start a node. No stored data is lost.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LaunchError {
@@ -158,56 +131,8 @@ impl OwnerLink {
     }
 }
 
-impl NodeBuilder {
-    /// Creates a builder with the default connection limits and no flight recorder.
-    #[must_use]
-    pub fn new(config: Config, bind: SocketAddr, data_dir: PathBuf, credentials: Credentials) -> NodeBuilder {
-        let (limits, recorder) = (ConnectionLimits::default(), None);
-        NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
-    }
-
-    /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
-    #[must_use]
-    pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
-        self.config.limits = budget.limits(self.config.limits);
-        self.limits = budget.connections(self.limits);
-        if let Some(given) = &mut self.config.partitioning {
-            given.replicas = budget.replicas(given.replicas);
-        }
-        if let Some(recorder) = &mut self.recorder {
-            recorder.bytes = budget.recorder_bytes();
-        }
-        self
-    }
-
-    /// Validates the configuration and the identity in the certificate, without starting anything.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error that [`start`](NodeBuilder::start) would return for them.
-    pub fn check(&self) -> Result<(), LaunchError> {
-        self.check_identity()?;
-        self.config.validate()?;
-        Ok(())
-    }
-
-    /// Starts the node with `state_machine`, and attaches `observer` to its driver. Pass `()` for no observer.
-    ///
-    /// Call this inside a tokio runtime. It blocks while it reads the log, and returns as soon as the node is running,
-    /// without waiting for its peers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid, or if the certificate, a port or the data directory cannot be used.
-    pub fn start<S, O>(self, state_machine: S, observer: O) -> Result<RunningNode, LaunchError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-    {
-        self.start_tethered(OwnerLink::default(), state_machine, observer)
-    }
-
-    /// Starts the node like [`start`](NodeBuilder::start). It stops when its owner is dropped.
+impl NodeSettings {
+    /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
     pub(super) fn start_tethered<S, O>(
         self,
         tether: OwnerLink,
@@ -218,7 +143,7 @@ impl NodeBuilder {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        let NodeBuilder { config, bind, data_dir, credentials, .. } = &self;
+        let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
         let owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
@@ -227,7 +152,7 @@ impl NodeBuilder {
         let seams = listen(*bind)?;
         let salt = seams.entropy.stream("segment salt", 0).draw();
         let (storage, durable) = open_sound(&folder, &owner, salt, config.id)?;
-        let storage = storage.with_index_bytes(index_bytes(config));
+        let storage = storage.with_index_bytes(self.index_bytes);
         let gossip_bind =
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
         let gossip = gossip_bind.map(listen).transpose()?;
@@ -235,28 +160,6 @@ impl NodeBuilder {
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };
         self.launch(parts, ThreadDisk::start, tokio::spawn, tether, state_machine, observer)
-    }
-
-    /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
-    ///
-    /// `bind` and `data_dir` are ignored. The store runs on its own thread.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`start`](NodeBuilder::start), or with [`LaunchError::NoGossipSocket`].
-    pub fn start_on<S, O, St, C>(
-        self,
-        parts: Parts<St, C>,
-        state_machine: S,
-        observer: O,
-    ) -> Result<RunningNode, LaunchError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-        St: Storage + Send + 'static,
-        C: Clock + Send + 'static,
-    {
-        self.launch(parts, ThreadDisk::start, tokio::spawn, OwnerLink::default(), state_machine, observer)
     }
 
     /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
@@ -279,7 +182,7 @@ impl NodeBuilder {
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
         let _inside = span.enter();
-        let NodeBuilder { config, credentials, limits, recorder, .. } = self;
+        let NodeSettings { config, credentials, connections, recorder, scrub_rate, .. } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
         let (mut handle, receiver) = inbox();
         let inputs = handle.separate_inputs();
@@ -288,6 +191,9 @@ impl NodeBuilder {
         let seed = seams.entropy.child("node", 0);
         let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
         node.offload();
+        if let Some(rate) = scrub_rate {
+            node.set_scrub_rate(rate);
+        }
         let (recorder, trigger) = recorder
             .map(|settings| {
                 let key = Key::draw(&mut seams.entropy.stream("flight key", 0));
@@ -299,7 +205,7 @@ impl NodeBuilder {
             &credentials,
             peers,
             &handle,
-            limits,
+            connections,
             trigger.clone(),
             tether.newcomers.take(),
         )?;
@@ -317,7 +223,7 @@ impl NodeBuilder {
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })
     }
 
-    fn check_identity(&self) -> Result<(), LaunchError> {
+    pub(super) fn check_identity(&self) -> Result<(), LaunchError> {
         let identity = self.credentials.identity();
         if identity.caller == Caller::Node(self.config.id) {
             return Ok(());

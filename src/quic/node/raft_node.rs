@@ -17,9 +17,11 @@ use tokio::time::sleep;
 
 use super::boxed::{BoxedMachine, OnEvent};
 use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
+use super::settings::NodeSettings;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
+use crate::base::primitives::saturating_u64;
 use crate::driver::{Clock, Disk, DriverError, Handle, Meter, Observer, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply, Request, Status};
@@ -128,11 +130,13 @@ pub struct RaftConfig {
 
 impl Default for RaftConfig {
     fn default() -> RaftConfig {
+        let Timing { election_timeout, heartbeat_interval } = Timing::default();
+        let millis = |time: Duration| saturating_u64(time.as_millis());
         RaftConfig {
             node_id: 1,
             peers: Vec::new(),
-            election_timeout_ms: 500..1000,
-            heartbeat_interval_ms: 50,
+            election_timeout_ms: millis(election_timeout.start)..millis(election_timeout.end),
+            heartbeat_interval_ms: millis(heartbeat_interval),
             cluster: "development".to_owned(),
             base_port: BASE_PORT,
             addresses: BTreeMap::new(),
@@ -337,26 +341,17 @@ impl RaftNode {
         state_machine: BoxedMachine,
     ) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
         Box::pin(async move {
-            let (node, credentials) = plan(&config)?;
-            let (data_dir, temporary) = data_folder(&config)?;
-            // The DNS lookup and the log replay can each block for seconds, so neither runs on a worker thread.
-            let address = node.address.clone();
-            let bind =
-                spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
-            let builder = NodeBuilder {
-                recorder: config.recorder,
-                ..NodeBuilder::new(node, bind, data_dir, credentials)
-            };
-            let builder = budget.into_iter().fold(builder, NodeBuilder::with_memory);
-            RaftNode::launch(builder, temporary, None, state_machine, OnEvent(|_| ())).await
+            // The DNS lookup blocks, so it does not run on a worker thread.
+            let settings = spawn_blocking(move || config.into_settings(budget));
+            let (settings, temporary) = settings.await.map_err(|_| RaftNodeError::Cancelled)??;
+            RaftNode::launch(settings, temporary, state_machine, OnEvent(|_| ())).await
         })
     }
 
-    /// Starts a node and its client. With `shared` settings, the node also serves join requests.
+    /// Starts a node and its client.
     pub(crate) async fn launch<S, O>(
-        builder: NodeBuilder,
+        settings: NodeSettings,
         temporary: Option<tempfile::TempDir>,
-        shared: Option<SharedSettings>,
         state_machine: S,
         observer: O,
     ) -> Result<RaftNode, RaftNodeError>
@@ -364,17 +359,17 @@ impl RaftNode {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        let environment = Environment::system(SocketAddr::new(builder.bind.ip(), 0));
+        let environment = Environment::system(SocketAddr::new(settings.bind.ip(), 0));
         let environment =
-            environment.map_err(|error| system(&format!("cannot listen on {}", builder.bind), error))?;
-        let start = |builder: NodeBuilder, tether| async move {
+            environment.map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
+        let start = |settings: NodeSettings, tether| async move {
             // Reading the log blocks.
             let started = spawn_blocking(move || {
-                builder.start_tethered(tether, state_machine, (observer, Meter::default()))
+                settings.start_tethered(tether, state_machine, (observer, Meter::default()))
             });
             Ok(started.await.map_err(|_| RaftNodeError::Cancelled)??)
         };
-        RaftNode::assemble(builder, environment, temporary, shared, start).await
+        RaftNode::assemble(settings, environment, temporary, start).await
     }
 
     /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
@@ -387,7 +382,8 @@ impl RaftNode {
     #[doc(hidden)]
     pub async fn start_simulated<S, O, D, C>(
         builder: NodeBuilder,
-        (parts, client): (Parts<D, C>, Environment),
+        parts: Parts<D, C>,
+        client: Environment,
         spawn: impl FnOnce(DriverTask) -> DriverHandle,
         state_machine: S,
         observer: O,
@@ -398,34 +394,35 @@ impl RaftNode {
         D: Disk + Send + 'static,
         C: Clock + Send + 'static,
     {
-        let start = |builder: NodeBuilder, tether| async move {
-            Ok(builder.launch(parts, Ok, spawn, tether, state_machine, (observer, Meter::default()))?)
+        let start = |settings: NodeSettings, tether| async move {
+            Ok(settings.launch(parts, Ok, spawn, tether, state_machine, (observer, Meter::default()))?)
         };
-        RaftNode::assemble(builder, client, None, Some(SharedSettings::default()), start).await
+        let settings = NodeSettings { shared: Some(SharedSettings::default()), ..builder.into() };
+        RaftNode::assemble(settings, client, None, start).await
     }
 
     /// Opens the client of a node on `environment`, lets `start` start the node, and connects the two.
     async fn assemble<F>(
-        builder: NodeBuilder,
+        mut settings: NodeSettings,
         environment: Environment,
         temporary: Option<tempfile::TempDir>,
-        shared: Option<SharedSettings>,
-        start: impl FnOnce(NodeBuilder, OwnerLink) -> F,
+        start: impl FnOnce(NodeSettings, OwnerLink) -> F,
     ) -> Result<RaftNode, RaftNodeError>
     where
         F: Future<Output = Result<RunningNode, RaftNodeError>>,
     {
-        let own_address = builder.config.address.clone();
-        let addresses = [&own_address].into_iter().chain(&builder.config.peers).cloned().collect();
+        let own_address = settings.config.address.clone();
+        let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
         let client = Client::open(
             &environment,
-            &builder.credentials,
+            &settings.credentials,
             ClientConfig { addresses, timeout: CLIENT_TIMEOUT },
         )?;
-        let (newcomers, reception) = shared.map(|settings| reception::open(client.clone(), settings)).unzip();
+        let (newcomers, reception) =
+            settings.shared.take().map(|shared| reception::open(client.clone(), shared)).unzip();
         let (owner, dropped) = oneshot::channel();
         let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
-        let running = start(builder, tether).await?;
+        let running = start(settings, tether).await?;
         client.attach(own_address, running.handle.clone());
         running.renewal.include(client.certificate_reloader());
         Ok(RaftNode { running, client, tasks: reception.into_iter().collect(), ended: None, _owner: owner })
@@ -565,6 +562,24 @@ impl RaftNode {
     }
 }
 
+impl RaftConfig {
+    /// Returns the settings, and the temporary data directory if the node needs one. This blocks.
+    pub(crate) fn into_settings(
+        self,
+        budget: Option<MemoryBudget>,
+    ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
+        let (config, credentials) = plan(&self)?;
+        let (data_dir, temporary) = data_folder(&self)?;
+        let bind = resolve(&config.address)?;
+        let mut builder =
+            NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
+        if let Some(budget) = budget {
+            builder = builder.with_memory(budget);
+        }
+        Ok((builder.into(), temporary))
+    }
+}
+
 /// Checks a configuration, and fills in the defaults.
 fn plan(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
@@ -585,7 +600,7 @@ fn plan(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     let peers = config.peers.iter().map(|peer| address(config, *peer)).collect::<Result<_, _>>()?;
     let address = address(config, config.node_id)?;
     let (votes, partitioning) = (config.votes, config.partitioning.clone());
-    let address_cache_time = if address.has_name() { Limits::NAME_CACHE_TIME } else { Duration::ZERO };
+    let address_cache_time = Limits::cache_time_of(&address);
     let limits = Limits { lease_reads: config.lease_reads, address_cache_time, ..Limits::default() };
     let node = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };
     Ok((node, credentials))

@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::flight::{Flight, FlightError};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{Config, Durable, Input, Node, Output};
@@ -68,7 +67,7 @@ impl Recording {
         let (config, durable) = (self.config.clone(), self.durable.clone());
         let mut node =
             Node::start(config, self.seed, durable, machine, self.started).expect("it started before");
-        HeldQueries::default().attach(&mut node);
+        node.hold_queries();
         if self.is_offloaded {
             node.defer_calls();
         }

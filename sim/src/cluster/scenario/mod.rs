@@ -85,6 +85,7 @@ impl Scenario {
         if kind == Kind::Everything {
             shape.enable_everything(&mut root.stream("everything", 0));
         }
+        shape.uses_node_machine = world == WorldKind::Pure && root.stream("interface", 0).chance(3, 4);
         shape.draw_conditions(&mut root.stream("conditions", 0));
         shape.lower_limits(&mut root.stream("limits", 0));
         let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, without);

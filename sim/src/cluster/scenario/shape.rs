@@ -138,6 +138,9 @@ pub struct Shape {
     /// Whether the flight recorders are on, in the pure world. Their recordings are replayed during the run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_flights: bool,
+    /// Whether the pure world drives its nodes through `NodeMachine`, or else through the methods of `Node`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uses_node_machine: bool,
     /// Whether a program sends requests that are invalid or not permitted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blunders: bool,
@@ -521,6 +524,7 @@ impl Shape {
             backs_up: false,
             gossips_at_wildcard: false,
             records_flights: false,
+            uses_node_machine: true,
             retained_bytes: 0,
             rest: None,
             knobs: BTreeMap::new(),

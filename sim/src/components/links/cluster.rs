@@ -135,7 +135,7 @@ impl Cluster {
         );
         let spawn = |driver| tokio::spawn(driver);
         let node =
-            RaftNode::start_simulated(builder, (parts, own_client), spawn, KeyValue::default(), ()).await;
+            RaftNode::start_simulated(builder, parts, own_client, spawn, KeyValue::default(), ()).await;
         self.nodes.insert(host, node.expect("a node starts"));
     }
 

@@ -116,7 +116,7 @@ impl Attacker {
             if attack == Attack::Datagrams {
                 // A full buffer drops them.
                 for _ in 0..DATAGRAMS {
-                    socket.send_to(&[0xc3; 1200], self.address);
+                    let _ = socket.send_to(&[0xc3; 1200], self.address);
                 }
                 continue;
             }

@@ -263,6 +263,12 @@ impl Limits {
     /// The recommended [`address_cache_time`](Limits::address_cache_time) for a node whose address is a DNS name.
     pub const NAME_CACHE_TIME: Duration = NAME_CACHE_TIME;
 
+    /// Returns the `address_cache_time` for a node with this address.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn cache_time_of(address: &PeerName) -> Duration {
+        if address.has_name() { NAME_CACHE_TIME } else { Duration::ZERO }
+    }
+
     fn validate(&self) -> Result<(), LimitError> {
         above_zero(&[
             ("proposals_max", self.proposals_max),

@@ -8,7 +8,7 @@ use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
 use crate::node::executor::ReadOnlyCall;
-use crate::node::executor::calls::QueryOutcome;
+use crate::node::executor::calls::{QueryOutcome, Services};
 use crate::node::executor::host::ClientPayload;
 use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
@@ -113,6 +113,20 @@ impl<S: StateMachine> Node<S> {
         self.cx.reply(id, reply);
     }
 
+    /// Queues the queries that wait no longer, until this turn has reached its limit.
+    pub(in crate::node) fn repeat_released_queries(&mut self) {
+        while let Some((id, query)) = self.state.waiting_queries.take_released() {
+            self.queue_question(id, ReadRequest::State(query));
+        }
+    }
+
+    pub(super) fn query_services(&self) -> Services {
+        Services {
+            holds: self.state.waiting_queries.is_enabled,
+            runs_jobs: self.state.control.driver_runs_jobs,
+        }
+    }
+
     pub(super) fn query_context(&self) -> QueryContext {
         let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
         let time = self.state.time_keeper.estimate(&self.cx).elapsed();
@@ -136,9 +150,11 @@ impl<S: StateMachine> Node<S> {
             ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
         let context = query.within(self.query_context());
-        let reply = match self.host.query(id, &query, &context, self.state.control.driver_runs_jobs) {
+        let reply = match self.host.query(&query.bytes, &context, self.query_services()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
-            QueryOutcome::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
+            QueryOutcome::Waits(prefix) => {
+                return self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
+            }
             QueryOutcome::Later(frozen) => return self.begin_frozen_query(id, frozen),
             QueryOutcome::Panicked(panic) => self.reject_panicked(panic.message),
         };

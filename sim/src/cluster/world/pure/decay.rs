@@ -7,7 +7,6 @@ use rivven_cluster::node::{Caller, Input, Request};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::event::Event;
-use super::process::Process;
 use super::{World, place};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
@@ -83,16 +82,15 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Passes the next task of a node to its store.
-    pub(super) fn begin_upkeep(&mut self, node: u64) {
+    /// Passes a task of a node to its store.
+    pub(super) fn begin_upkeep(&mut self, node: u64, task: Upkeep) {
         let host = self.host(node);
-        let Some(task) = host.process.as_mut().and_then(Process::poll_upkeep) else { return };
         let (process, result) = (host.started, host.disk.upkeep(&task));
         let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
         self.queue.push(at, Event::UpkeepDone { node, process, done: Box::new((task, result)) });
     }
 
-    pub(super) fn end_upkeep(&mut self, node: u64, (task, result): (Upkeep, UpkeepResult)) {
+    pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: UpkeepResult) {
         if matches!(&result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
             reachable!(self.marks, ScrubFoundDamage);
         }
@@ -100,7 +98,7 @@ impl<A: Application> World<A> {
             reachable!(self.marks, SegmentReplaced);
         }
         let owner = owner(self.identity(node));
-        self.host(node).disk.end_upkeep(&owner, &task, &result);
+        self.host(node).disk.end_upkeep(&owner, task, &result);
         for task in self.last_copies(node) {
             let disk = &mut self.host(node).disk;
             let restored = disk.upkeep(&task);

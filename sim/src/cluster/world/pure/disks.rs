@@ -1,7 +1,7 @@
 //! The disk operations of the nodes of the pure world: how long they take, and why they fail.
 
 use rivven_cluster::id::{ReadId, WriteId};
-use rivven_cluster::node::{Input, Request, WriteBatch};
+use rivven_cluster::node::{Input, Node, Request, WriteBatch};
 use rivven_cluster::partition::log::Read;
 use rivven_cluster::raft::Snapshot;
 
@@ -192,22 +192,26 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Tells a node that has started on a full disk when there is room again.
+    /// Checks the disk of a node that has started without room, now and at intervals, as a driver of `Node` must.
     pub(super) fn check_room(&mut self, node: u64, process: u64) {
-        let host = self.host(node);
-        let Some(machine) =
-            host.process.as_ref().and_then(Process::node).filter(|machine| machine.accepts_only_deletions())
-        else {
+        let running = self.host(node).process.as_ref().and_then(Process::node);
+        if !running.is_some_and(Node::accepts_only_deletions) {
             return;
-        };
-        let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
-        let input =
-            (faults == DiskFaults::default() && host.disk.regains_room()).then(|| machine.room_is_back());
-        reachable!(self.marks, OnlyDeletions);
+        }
+        let input = self.find_room(node);
         self.queue.push(self.now + ROOM_INTERVAL, Event::Room { node, process });
         if let Some(input) = input {
             self.deliver(node, input);
         }
+    }
+
+    /// Returns the input that tells a node that its disk has room again, if it has.
+    pub(super) fn find_room(&mut self, node: u64) -> Option<Input> {
+        reachable!(self.marks, OnlyDeletions);
+        let host = self.host(node);
+        let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
+        let has_room = faults == DiskFaults::default() && host.disk.regains_room();
+        host.process.as_ref()?.node().filter(|_| has_room).map(Node::room_is_back)
     }
 
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further

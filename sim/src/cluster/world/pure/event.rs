@@ -67,7 +67,7 @@ pub(super) enum Event {
     Version { node: u64 },
     /// A node has finished the work of its last step.
     Worked { node: u64, process: u64 },
-    /// The executor of a node has carried out its order, for at most `count` entries or queries.
+    /// The executor of a node has carried out its task, for at most `count` entries or queries.
     Executed { node: u64, process: u64, count: u64 },
     /// The leader receives the next commands of the backlog.
     Flood,

@@ -40,7 +40,7 @@ impl<A: Application> World<A> {
         self.feed(node, input);
     }
 
-    fn read_wall_clock(&mut self, node: u64) -> Input {
+    pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
         let seconds = i64::try_from(WALL + self.now / SECOND).unwrap_or(i64::MAX);
         let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
         Input::WallClock(WallSeconds(saturating_u32(seconds)))

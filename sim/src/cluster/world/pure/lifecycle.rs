@@ -71,7 +71,9 @@ impl<A: Application> World<A> {
         let is_impostor = host.is_impostor;
         let may_guess =
             is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
-        let start = Start { config, seed, durable, now: host.clock.local(now), release };
+        let now = host.clock.local(now);
+        let uses_node_machine = self.scenario.shape.uses_node_machine;
+        let start = Start { config, seed, durable, now, release, uses_node_machine };
         match Process::start(number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
@@ -145,9 +147,13 @@ impl<A: Application> World<A> {
         self.marks.started(node);
         self.restarts += u64::from(number > 1);
         self.trace.record(now, &Record::Start { node, process: number, refused: None });
-        self.connect(node, peers);
-        self.update_wall_clock(node, number);
-        self.check_room(node, number);
+        if self.host(node).process.as_ref().is_some_and(Process::uses_node_machine) {
+            self.connect(node, Vec::new());
+        } else {
+            self.connect(node, peers);
+            self.update_wall_clock(node, number);
+            self.check_room(node, number);
+        }
         self.hasten_scrub(node);
         self.drain(node);
         self.expose(node);

@@ -111,7 +111,7 @@ impl<A: Application> World<A> {
         self.count_kind(FaultKind::Poison);
     }
 
-    /// Schedules the end of the order that a node has given to its executor, if it has given a new one.
+    /// Schedules the end of the task that a node has given to its executor, if it has given a new one.
     pub(super) fn plan_execution(&mut self, node: u64) {
         let slow = self.present_faults().find_map(|window| {
             let Fault::SlowMachine { node: slow, command, query } = window.fault else { return None };
@@ -137,7 +137,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Makes the calls of an order, for at most `count` entries or queries, and passes the result to the node.
+    /// Makes the calls of a task, for at most `count` entries or queries, and passes the result to the node.
     pub(super) fn execute(&mut self, node: u64, count: u64) {
         if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.execute(count)) {
             self.note_changes(node);

@@ -36,6 +36,7 @@ mod flights;
 mod forge;
 mod gossip;
 mod host;
+mod interface;
 mod judge;
 mod lifecycle;
 mod links;
@@ -408,7 +409,10 @@ impl<A: Application> World<A> {
             Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
             Event::Input { node, input, .. } => self.input_arrives(node, input),
             Event::Tidy { node, process } => self.tidy(node, process),
-            Event::UpkeepDone { node, done, .. } => self.end_upkeep(node, *done),
+            Event::UpkeepDone { node, done, .. } => {
+                let (task, result) = *done;
+                self.end_upkeep(node, &task, result);
+            }
             Event::Room { node, process } => self.check_room(node, process),
             Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
             Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),

@@ -8,6 +8,7 @@ use rivven_cluster::swim;
 
 use super::event::Event;
 use super::host::Host;
+use super::interface::Duty;
 use super::judge::concerns_partitions;
 use super::process::Process;
 use super::{World, place};
@@ -33,20 +34,6 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         if !host.is_batching && host.process.is_some() {
             self.fire_due(node);
-            self.drain(node);
-            self.repeat_queries(node);
-        }
-    }
-
-    /// Passes the queries that wait no longer to their node again, as the production driver does.
-    fn repeat_queries(&mut self, node: u64) {
-        let host = self.host(node);
-        let process = host.process.as_mut().filter(|_| host.waiting.is_none());
-        let due = process.map(Process::take_due_queries).unwrap_or_default();
-        if !due.is_empty() {
-            for input in due {
-                self.feed(node, input);
-            }
             self.drain(node);
         }
     }
@@ -84,25 +71,26 @@ impl<A: Application> World<A> {
         let mut undelivered = Vec::new();
         let mut outputs = 0;
         loop {
-            while let Some(output) = self.poll(node) {
-                outputs += 1;
-                self.act(node, output, &mut undelivered);
+            while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll) {
+                outputs += u64::from(matches!(duty, Duty::Output(_)));
+                self.perform(node, duty, &mut undelivered);
             }
             let Some(peer) = undelivered.pop() else { break };
             undelivered.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
         }
-        while let Some((result, is_short)) = self.host(node).process.as_mut().and_then(Process::run_job) {
-            if is_short || matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
+        while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll_after_drain) {
+            self.perform(node, duty, &mut undelivered);
+        }
+        while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
+            if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
                 self.finish_later(node, result);
             } else {
                 self.tell_result_later(node, result);
             }
         }
-        self.begin_upkeep(node);
-        let host = &mut self.hosts[place(node)];
-        let Some(process) = &mut host.process else { return };
-        process.settled(host.clock.local(self.now));
+        let Some(process) = &mut self.host(node).process else { return };
+        process.settled();
         let effort = process.take_effort();
         self.plan_execution(node);
         self.charge(node, effort);
@@ -113,16 +101,39 @@ impl<A: Application> World<A> {
         self.settle(node);
     }
 
-    fn poll(&mut self, node: u64) -> Option<Output> {
-        let host = &mut self.hosts[place(node)];
-        let output = host.process.as_mut()?.poll()?;
-        if self.is_watched {
-            host.has_news |= concerns_partitions(&output);
-            self.checkers.output(self.roster.id(node), &output);
-            self.marks.observe(node, &output);
-            self.trace.record(self.now, &Record::Output { node, output: &output });
+    fn perform(&mut self, node: u64, duty: Duty, undelivered: &mut Vec<u64>) {
+        match duty {
+            Duty::Output(output) => {
+                self.observe(node, &output);
+                self.act(node, output, undelivered);
+            }
+            Duty::Job(job) if job.uses_copy() => self.finish_later(node, job.run()),
+            Duty::Job(job) => self.tell_result_later(node, job.run()),
+            Duty::Upkeep(task) => self.begin_upkeep(node, task),
+            Duty::ReadWallClock => {
+                let input = self.read_wall_clock(node);
+                self.feed(node, input);
+            }
+            Duty::CheckRoom => {
+                if let Some(input) = self.find_room(node) {
+                    self.feed(node, input);
+                }
+            }
+            Duty::Settled => {
+                if let Some(process) = &mut self.host(node).process {
+                    process.settled();
+                }
+            }
         }
-        Some(output)
+    }
+
+    fn observe(&mut self, node: u64, output: &Output) {
+        if self.is_watched {
+            self.host(node).has_news |= concerns_partitions(output);
+            self.checkers.output(self.roster.id(node), output);
+            self.marks.observe(node, output);
+            self.trace.record(self.now, &Record::Output { node, output });
+        }
     }
 
     fn act(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
@@ -194,7 +205,7 @@ impl<A: Application> World<A> {
         }
         let host = &mut self.hosts[place(node)];
         let Some(process) = &mut host.process else { return };
-        let Some(deadline) = process.wakes_at() else { return };
+        let Some(deadline) = process.deadline() else { return };
         let at = host.clock.world(deadline).max(self.now);
         if process.timer_at.is_none_or(|timer| timer > at) {
             process.timer_at = Some(at);

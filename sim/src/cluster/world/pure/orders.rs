@@ -13,7 +13,7 @@ use crate::cluster::world::phases::Phases;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
-/// Time for which the driver waits for a graceful shutdown, in nanoseconds.
+/// Time for which a driver of `Node` waits for a graceful shutdown, in nanoseconds.
 const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
@@ -64,10 +64,10 @@ impl<A: Application> World<A> {
         else {
             return false;
         };
-        let has_left = process.node().is_some_and(|machine| machine.has_left());
-        if !has_left && process.leaves_by > Some(now) {
+        if !process.has_stopped(now) {
             return false;
         }
+        let has_left = process.node().is_some_and(|machine| machine.has_left());
         let led = process.standing().filter(|standing| is_calm && standing.role == Role::Leader);
         // A transfer that has begun may take longer than the driver waits, and a slow disk may keep it from beginning.
         let is_fast = self.scenario.shape.slow_write <= 100;

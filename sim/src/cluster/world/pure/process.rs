@@ -4,15 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::access::Sender;
-use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
 use rivven_cluster::id::{PartitionId, RequestId};
-use rivven_cluster::machine::Machine;
-use rivven_cluster::node::{
-    BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError,
-};
-use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
@@ -23,6 +18,7 @@ use rivven_cluster::wire::codec;
 
 use super::claims::Claims;
 use super::event::Attempt;
+use super::interface::{Duty, Interface};
 use crate::cluster::checkers::ReplicaState;
 use crate::cluster::releases::ReleasedNode;
 use crate::cluster::releases::protocol::{self, Files, Turn};
@@ -31,7 +27,7 @@ use crate::cluster::world::names::Address;
 
 /// What a process runs.
 enum Program<M> {
-    Present(Box<Node<Recorded<M>>>),
+    Present(Box<Interface<Recorded<M>>>),
     /// A node of an earlier release, with its last turn.
     Released(Box<(ReleasedNode, Turn)>),
 }
@@ -50,9 +46,7 @@ pub(super) struct Process<M> {
     pub(super) claims: Claims,
     /// The last sender that was announced to the node.
     pub(super) announced: Option<Sender>,
-    /// Watches that the driver holds back.
-    held: HeldQueries,
-    /// Whether the state machine runs off the node's task, and whether the end of its order is scheduled.
+    /// Whether the state machine runs off the node's task, and whether the end of its task is scheduled.
     is_offloaded: bool,
     is_executing: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
@@ -83,6 +77,7 @@ pub(super) struct Start {
     pub(super) now: Instant,
     /// Release of the user's program.
     pub(super) release: u16,
+    pub(super) uses_node_machine: bool,
 }
 
 impl<M: StateMachine> Process<M> {
@@ -90,14 +85,13 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
         let is_offloaded = !machine.runs_inline();
         let mut node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
-        HeldQueries::default().attach(&mut node);
         if is_offloaded {
             node.defer_calls();
         }
         Ok(Process {
             release: start.release,
             is_offloaded,
-            ..Process::new(number, Program::Present(Box::new(node)))
+            ..Process::new(number, Program::Present(Box::new(Interface::new(node, start.uses_node_machine))))
         })
     }
 
@@ -116,7 +110,6 @@ impl<M: StateMachine> Process<M> {
             requests: BTreeMap::new(),
             claims: Claims::default(),
             announced: None,
-            held: HeldQueries::default(),
             is_offloaded: false,
             is_executing: false,
             leaves_by: None,
@@ -133,19 +126,18 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns an equal process. Returns `None` if its node has halted, or runs an earlier release.
     pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
-        let node = self.node()?;
-        let mut node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched)?);
-        self.held.attach(&mut node);
+        let Program::Present(interface) = &self.program else { return None };
+        let node = interface.node();
+        let node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched)?);
         Some(Process {
             release: self.release,
             effort: self.effort,
             number: self.number,
-            program: Program::Present(Box::new(node)),
+            program: Program::Present(Box::new(interface.with_node(node))),
             ring: None,
             requests: self.requests.clone(),
             claims: self.claims.clone(),
             announced: self.announced,
-            held: self.held.clone(),
             is_offloaded: self.is_offloaded,
             is_executing: self.is_executing,
             leaves_by: self.leaves_by,
@@ -163,12 +155,12 @@ impl<M: StateMachine> Process<M> {
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted. Returns the length
     /// of the image in bytes.
     pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A, is_watched: bool) -> usize {
-        let Program::Present(node) = &mut self.program else { return 0 };
+        let Program::Present(interface) = &mut self.program else { return 0 };
+        let node = interface.node_mut();
         let Some(image) = node.image() else { return 0 };
         let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
         let written = encode_image(&image);
-        **node = decode_image(&written).restore(machine);
-        self.held.attach(node);
+        *node = decode_image(&written).restore(machine);
         let again = node.image().expect("a restored node has nothing to say");
         assert_eq!(encode_image(&again), written, "a restored node has the same image");
         written.len()
@@ -177,7 +169,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns the node, unless it runs an earlier release.
     pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
         match &self.program {
-            Program::Present(node) => Some(node),
+            Program::Present(interface) => Some(interface.node()),
             Program::Released(_) => None,
         }
     }
@@ -196,26 +188,21 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.program {
-            Program::Present(node) => node.deadline(),
+            Program::Present(interface) => interface.deadline(),
             Program::Released(released) => released.1.deadline,
         }
     }
 
-    /// Returns the next deadline of the node or of a watch.
-    pub(super) fn wakes_at(&self) -> Option<Instant> {
-        self.deadline().into_iter().chain(self.held.deadline()).min()
-    }
-
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
-            Program::Present(node) => node.halted(),
+            Program::Present(interface) => interface.halted(),
             Program::Released(released) => released.1.halted.as_ref(),
         }
     }
 
     pub(super) fn standing(&self) -> Option<SoftState> {
         match &self.program {
-            Program::Present(node) => node.standing(),
+            Program::Present(interface) => interface.node().standing(),
             Program::Released(released) => {
                 released.1.standing.map(|(role, term, leader)| SoftState { role, term, leader })
             }
@@ -224,21 +211,21 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn indexes(&self) -> Option<Indexes> {
         match &self.program {
-            Program::Present(node) => node.indexes(),
+            Program::Present(interface) => interface.node().indexes(),
             Program::Released(released) => released.1.indexes,
         }
     }
 
     pub(super) fn membership(&self) -> Option<&Membership> {
         match &self.program {
-            Program::Present(node) => node.membership(),
+            Program::Present(interface) => interface.node().membership(),
             Program::Released(released) => released.1.membership.as_ref(),
         }
     }
 
     pub(super) fn has_committed_in_its_term(&self) -> bool {
         match &self.program {
-            Program::Present(node) => node.has_committed_in_its_term(),
+            Program::Present(interface) => interface.node().has_committed_in_its_term(),
             Program::Released(released) => released.1.has_committed_in_its_term,
         }
     }
@@ -257,7 +244,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns the commands that were executed since the last call.
     pub(super) fn take_executed(&mut self) -> Vec<Executed> {
         match &mut self.program {
-            Program::Present(node) => node.state_machine().take_executed(),
+            Program::Present(interface) => interface.node().state_machine().take_executed(),
             Program::Released(released) => {
                 let executed = core::mem::take(&mut released.1.executed).into_iter();
                 let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
@@ -274,7 +261,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns the sessions that have ended since the last call.
     pub(super) fn take_ended(&mut self) -> Vec<SessionEnd> {
         match &mut self.program {
-            Program::Present(node) => node.state_machine().take_ended(),
+            Program::Present(interface) => interface.node().state_machine().take_ended(),
             Program::Released(released) => {
                 let ended = core::mem::take(&mut released.1.ended).into_iter();
                 ended.map(|(session, index)| SessionEnd { session, index }).collect()
@@ -301,7 +288,7 @@ impl<M: StateMachine> Process<M> {
             ring.input(now, &input);
         }
         match &mut self.program {
-            Program::Present(_) => self.work(|node| node.handle(now, input)),
+            Program::Present(_) => self.work(|interface| interface.handle(now, input)),
             Program::Released(released) => {
                 let turn = released.0.handle(now, input);
                 released.1.follow(turn);
@@ -314,7 +301,7 @@ impl<M: StateMachine> Process<M> {
             ring.timeout(now);
         }
         match &mut self.program {
-            Program::Present(_) => self.work(|node| node.handle_timeout(now)),
+            Program::Present(_) => self.work(|interface| interface.handle_timeout(now)),
             Program::Released(released) => {
                 let turn = released.0.handle_timeout(now);
                 released.1.follow(turn);
@@ -322,38 +309,51 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    pub(super) fn poll(&mut self) -> Option<Output> {
-        let output = match &mut self.program {
-            Program::Present(_) => self.work(Node::poll),
-            Program::Released(released) => released.1.outputs.pop_front(),
-        };
-        if let (Some(ring), Some(output)) = (&mut self.ring, &output) {
-            ring.output(output);
+    pub(super) fn poll(&mut self) -> Option<Duty> {
+        if let Program::Released(released) = &mut self.program {
+            return released.1.outputs.pop_front().map(Duty::Output);
         }
-        output
+        let Some(mut ring) = self.ring.take() else { return self.work(|interface| interface.poll(|_| {})) };
+        let duty = self.work(|interface| interface.poll(|output| ring.output(output)));
+        self.ring = Some(ring);
+        duty
+    }
+
+    /// Returns the next job or task of the store, unless [`poll`](Process::poll) returns those.
+    pub(super) fn poll_after_drain(&mut self) -> Option<Duty> {
+        self.work(Interface::poll_after_drain)
+    }
+
+    /// Takes the next result of a job that a node of an earlier release has run.
+    pub(super) fn take_released_result(&mut self) -> Option<Input> {
+        let Program::Released(released) = &mut self.program else { return None };
+        released.1.results.pop_front()
     }
 
     /// Records that the node has no further output.
-    pub(super) fn settled(&mut self, now: Instant) {
-        let Program::Present(node) = &mut self.program else { return };
-        if let Some(ring) = &mut self.ring {
-            ring.settled(node);
+    pub(super) fn settled(&mut self) {
+        if let (Program::Present(interface), Some(ring)) = (&self.program, &mut self.ring) {
+            ring.settled(interface.node());
         }
-        self.held.settle(node, now);
     }
 
-    /// Returns whether a reply is only a placeholder for that to a query that waits.
-    pub(super) fn holds(&mut self, id: RequestId, now: Instant) -> bool {
-        let Program::Present(node) = &mut self.program else { return false };
-        self.held.holds(id, node, now)
+    /// Returns whether the node asks for its dials, the wall clock and free space itself.
+    pub(super) fn uses_node_machine(&self) -> bool {
+        matches!(&self.program, Program::Present(interface) if matches!(**interface, Interface::Machine(_)))
     }
 
-    /// Returns the inputs that repeat the queries which wait no longer.
-    pub(super) fn take_due_queries(&mut self) -> Vec<Input> {
-        self.held.take_due()
+    /// Returns whether the graceful shutdown has ended at this time of the world: complete or not.
+    pub(super) fn has_stopped(&self, now: u64) -> bool {
+        let is_overdue = self.leaves_by.is_some_and(|until| until <= now);
+        match &self.program {
+            Program::Present(interface) => {
+                interface.has_stopped().unwrap_or_else(|| is_overdue || interface.node().has_left())
+            }
+            Program::Released(_) => is_overdue,
+        }
     }
 
-    /// Begins the node's new order for its executor, if it has one. Returns the number of entries that wait for it.
+    /// Begins the node's new task for its executor, if it has one. Returns the number of entries that wait for it.
     pub(super) fn begin_task(&mut self) -> Option<u64> {
         let node = self.node().filter(|_| self.is_offloaded && !self.is_executing)?;
         let backlog = |indexes: Indexes| indexes.commit.value().saturating_sub(indexes.applied.value());
@@ -362,12 +362,12 @@ impl<M: StateMachine> Process<M> {
         Some(backlog)
     }
 
-    /// Carries that order out, for at most `count` entries or queries. Returns the result for the node.
+    /// Carries that task out, for at most `count` entries or queries. Returns the result for the node.
     pub(super) fn execute(&mut self, count: u64) -> Option<Input> {
-        let Program::Present(node) = &mut self.program else { return None };
+        let Program::Present(interface) = &mut self.program else { return None };
         self.is_executing = false;
         let mut further = 1..count;
-        node.execute(|| further.next().is_some())
+        interface.node_mut().execute(|| further.next().is_some())
     }
 
     /// Returns all clients that wait for a reply.
@@ -378,42 +378,26 @@ impl<M: StateMachine> Process<M> {
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
     pub(super) fn take_tape(&mut self, new: impl FnOnce() -> Ring) -> Option<Tape> {
-        let Program::Present(node) = &self.program else { return None };
+        let Program::Present(interface) = &self.program else { return None };
         let ring = self.ring.get_or_insert_with(new);
         let tape = ring.take(Reason::Asked);
-        ring.settled(node);
+        ring.settled(interface.node());
         tape
     }
 
     /// Serializes the state that the node wants to put into a snapshot.
     pub(super) fn build(&mut self) -> Option<Bytes> {
-        self.work(Node::take_job).map(Frozen::write)
-    }
-
-    /// Runs the next background job of the node. Returns its result, which the node receives later, and whether that is soon.
-    pub(super) fn run_job(&mut self) -> Option<(Input, bool)> {
-        let run = |job: BackgroundJob| (job.uses_copy(), job.run());
-        match &mut self.program {
-            Program::Present(_) => {
-                self.work(Node::take_background_job).map(run).map(|(is_short, result)| (result, is_short))
-            }
-            Program::Released(released) => released.1.results.pop_front().map(|result| (result, false)),
-        }
-    }
-
-    /// Takes the next task for the store.
-    pub(super) fn poll_upkeep(&mut self) -> Option<Upkeep> {
-        self.work(Node::poll_upkeep)
+        self.work(Interface::take_snapshot_job).map(Frozen::write)
     }
 
     /// Calls the node and counts its work. Does nothing if it runs an earlier release.
-    fn work<T: Default>(&mut self, work: impl FnOnce(&mut Node<Recorded<M>>) -> T) -> T {
-        let Program::Present(node) = &mut self.program else { return T::default() };
+    fn work<T: Default>(&mut self, work: impl FnOnce(&mut Interface<Recorded<M>>) -> T) -> T {
+        let Program::Present(interface) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
-        node.state_machine().update(|condition| condition.is_on_task = true);
-        let done = work(node);
-        node.state_machine().update(|condition| condition.is_on_task = false);
+        interface.node().state_machine().update(|condition| condition.is_on_task = true);
+        let done = work(interface);
+        interface.node().state_machine().update(|condition| condition.is_on_task = false);
         self.effort += effort::take();
         done
     }

@@ -117,14 +117,10 @@ impl<A: Application> World<A> {
         self.deliver(node, Input::Request { id, from, request });
     }
 
-    /// Handles the reply of a node, which the driver may hold back until a key changes.
+    /// Passes the reply of a node to the checkers and the client.
     pub(super) fn replies(&mut self, node: u64, id: RequestId, reply: Reply) {
-        let (at, key) = (self.now, self.roster.id(node));
-        let host = &mut self.hosts[super::place(node)];
-        let Some(process) = &mut host.process else { return };
-        if process.holds(id, host.clock.local(at)) {
-            return;
-        }
+        let key = self.roster.id(node);
+        let Some(process) = &mut self.hosts[super::place(node)].process else { return };
         let Some(attempt) = process.requests.remove(&id) else { return };
         for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
             self.checkers.told(key, answer);

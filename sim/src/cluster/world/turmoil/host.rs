@@ -142,7 +142,7 @@ where
     let probe = Probe::new(host, shared.clone(), recording);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
-    let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
+    let node = RaftNode::start_simulated(builder, parts, own_client, spawn, machine, probe).await;
     lock(&hardware.disk).database.settle();
     let mut node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
     let (stop, renewal) =

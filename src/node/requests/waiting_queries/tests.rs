@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::application::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
 use crate::application::state_machine::Context;
+use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
-use crate::node::Request;
 use crate::node::tests::cluster::Cluster;
+use crate::node::{Caller, Input, Reply, Request};
 use crate::{Replicated, Typed};
 
 /// The index at which each key was last touched. A query waits for the key that it names, and returns a constant.
@@ -39,42 +40,37 @@ impl Replicated for Touched {
     }
 }
 
-/// A node with the part of its driver that holds queries back.
+/// A cluster of one node that holds queries, and the names of those that were sent to it.
 struct Watched {
     cluster: Cluster<WithMap<Typed<Touched>>>,
-    held: HeldQueries,
     names: BTreeMap<RequestId, &'static str>,
-    answered: Vec<(&'static str, Bytes)>,
 }
 
 impl Watched {
     fn new(is_offloaded: bool) -> Watched {
         let mut cluster = Cluster::form(vec![WithMap::new(Typed::default())]);
-        let (held, node) = (HeldQueries::default(), cluster.nodes.get_mut(&1).unwrap());
-        held.attach(node);
+        let node = cluster.nodes.get_mut(&1).unwrap();
+        node.hold_queries();
         if is_offloaded {
             node.offload();
         }
-        Watched { cluster, held, names: BTreeMap::new(), answered: Vec::new() }
+        Watched { cluster, names: BTreeMap::new() }
     }
 
     fn input(&mut self, input: Input) {
         self.cluster.input(1, input);
         self.cluster.settle();
-        let (now, node) = (self.cluster.now, self.cluster.nodes.get_mut(&1).unwrap());
-        for (id, reply) in self.cluster.replies.drain(..) {
-            if let (false, Reply::Answer { answer, .. }) = (self.held.holds(id, node, now), reply) {
-                self.answered.push((self.names[&id], answer));
-            }
-        }
-        self.held.settle(node, now);
+    }
+
+    fn part(&self) -> &WaitingQueries {
+        &self.cluster.nodes[&1].state.waiting_queries
     }
 
     /// Applies a command, and returns its index.
     fn apply(&mut self, command: Bytes) -> LogIndex {
         let input = self.cluster.request(Caller::Client, Request::Propose(Proposal::Command(command)));
         self.input(input);
-        self.cluster.nodes[&1].applied()
+        self.cluster.nodes[&1].cx.applied
     }
 
     fn put(&mut self, key: &'static str) -> LogIndex {
@@ -92,14 +88,16 @@ impl Watched {
         self.ask(name, Query::Watch { range, after }.encode());
     }
 
-    /// Lets some seconds pass, and repeats the next queries. Returns the answers since the last call.
+    /// Lets some seconds pass, if any. Returns the answers since the last call.
     fn answers_after(&mut self, seconds: u64) -> Vec<(&'static str, Bytes)> {
-        self.cluster.pass(Duration::from_secs(seconds));
-        self.held.settle(self.cluster.nodes.get_mut(&1).unwrap(), self.cluster.now);
-        for input in self.held.take_due() {
-            self.input(input);
+        if seconds > 0 {
+            self.cluster.pass(Duration::from_secs(seconds));
         }
-        core::mem::take(&mut self.answered)
+        let named = |(id, reply)| match reply {
+            Reply::Answer { answer, .. } => Some((self.names[&id], answer)),
+            _ => None,
+        };
+        self.cluster.replies.drain(..).filter_map(named).collect()
     }
 
     /// Returns the names of the watches that were answered, with the number of changes that they got.
@@ -124,10 +122,10 @@ fn key_change_releases_only_matching_queries() {
         assert_eq!(world.changes_after(1), [("all", 1)]);
         world.put("a/2");
         world.put("a/2");
-        assert_eq!(world.changes_after(0), [("a", 2)]);
+        assert_eq!(world.changes_after(0), [("a", 1)]);
         assert_eq!(world.changes_after(3), []);
         assert_eq!(world.changes_after(1), [("a/1", 0)], "it learns that nothing has happened");
-        assert!(world.held.by_prefix.is_empty() && world.held.lengths.is_empty());
+        assert!(world.part().by_prefix.is_empty() && world.part().lengths.is_empty());
     }
 }
 
@@ -140,11 +138,26 @@ fn many_watchers_are_answered_in_batches_without_missing_a_change() {
     }
     world.put("a");
     assert_eq!(world.changes_after(0), vec![("a", 1); 1000]);
-    assert_eq!(world.held.deadline(), Some(Instant::ORIGIN));
-    world.put("b");
+    assert_eq!(world.cluster.nodes[&1].deadline(), Some(world.cluster.now));
+    world.cluster.time_out(1);
     assert_eq!(world.changes_after(0), vec![("a", 1); 1000]);
+    world.put("b");
     assert_eq!(world.changes_after(0), vec![("a", 1); 500]);
-    assert_eq!(world.held.deadline(), None);
+    assert!(world.part().released.is_empty() && world.part().waiting.is_empty());
+}
+
+#[test]
+fn halted_node_rejects_its_waiting_queries() {
+    let mut world = Watched::new(false);
+    let after = world.put("a");
+    world.watch("a", Range::key("a"), after);
+    world.cluster.replies.clear();
+    world.input(Input::WriteFailed { id: Default::default(), reason: "the disk has failed".to_owned() });
+    assert!(
+        matches!(world.cluster.replies[..], [(_, Reply::Rejected(Rejection::Halted))]),
+        "{:?}",
+        world.cluster.replies
+    );
 }
 
 #[test]

@@ -1,0 +1,338 @@
+//! A node behind one `poll`, which yields everything that its driver must do.
+//!
+//! Each input or timeout begins a *drain*, whose outputs come in this order:
+//!
+//! ```text
+//!   dials, wall clock, free space ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
+//! ```
+//!
+//! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
+//! a flight recording could not replay. The state machine leaves only after `Settled`, so that an observer can look at it.
+
+use core::ops::Deref;
+use core::time::Duration;
+
+use super::io::{NodeInput, NodeOutput};
+use super::job::{Kind, NodeJob};
+use super::store_task::{StoreOperation, StoreTask};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::node::context::work::Work;
+use crate::node::protocol::{Incoming, LocalInput};
+use crate::node::{Config, Durable, Node, Output, StartError};
+
+/// Interval at which the node asks for the wall-clock time.
+const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which a full disk is checked for free space.
+const ROOM_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum duration of a graceful shutdown.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time by which it is extended while callers wait for committed commands.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A cluster node that replicates the state machine `S`, without performing any IO.
+///
+/// A node never touches a socket, a disk, a clock or a source of entropy. It is deterministic: the same configuration,
+/// seed, durable state and timed inputs produce the same outputs. A *driver* performs the IO for it. Most applications
+/// use `RaftNode`, which includes a driver for tokio and QUIC.
+///
+/// # Driving a node
+///
+/// A driver calls the four methods of [`Machine`] in a loop:
+///
+/// 1. Call `poll` until it returns `None`, and perform each [`NodeOutput`] without blocking.
+/// 2. Sleep until `deadline`, or until an input arrives.
+/// 3. Call `handle` for each [`NodeInput`] that has arrived, and then `handle_timeout`.
+///
+/// Messages, requests, jobs and tasks of the store are opaque, so the loop stays correct when a release adds a feature.
+/// [The guide](crate::guide::driving) lists the duties of a driver. The read-only methods of [`Node`], such as
+/// [`status`](Node::status), are available through `Deref`.
+///
+/// # Examples
+///
+/// A single node bootstraps a cluster and elects itself, with simulated time and a store in memory:
+///
+/// ```
+/// use std::collections::{BTreeSet, VecDeque};
+///
+/// use rivven_cluster::KeyValue;
+/// use rivven_cluster::id::NodeId;
+/// use rivven_cluster::proto::machine::Machine;
+/// use rivven_cluster::proto::node::{Config, MemoryStorage, NodeMachine, NodeOutput, Storage};
+/// use rivven_cluster::proto::rng::Seed;
+/// use rivven_cluster::proto::time::Instant;
+///
+/// let config = Config::new(NodeId::new(1).unwrap(), "node1.example:9093".parse()?, BTreeSet::new());
+/// let mut storage = MemoryStorage::default();
+/// let mut now = Instant::ORIGIN;
+/// let mut node = NodeMachine::start(config, Seed::new(1), storage.recover()?, KeyValue::default(), now)?;
+///
+/// let mut inputs = VecDeque::new();
+/// while !node.has_committed_in_its_term() {
+///     while let Some(output) = node.poll() {
+///         match output {
+///             // A real driver runs these on other threads, and performs the other outputs, too.
+///             NodeOutput::Store(task) => inputs.push_back(task.run(&mut storage)),
+///             NodeOutput::Job(job) => inputs.push_back(job.run()),
+///             other => println!("{other:?}"),
+///         }
+///     }
+///     if let Some(input) = inputs.pop_front() {
+///         node.handle(now, input);
+///     } else if let Some(deadline) = node.deadline() {
+///         now = now.max(deadline);
+///         node.handle_timeout(now);
+///     }
+/// }
+/// assert_eq!(node.standing().unwrap().leader, NodeId::new(1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct NodeMachine<S> {
+    node: Node<S>,
+    duties: Duties,
+}
+
+/// What the driver has been asked to do, beside the outputs of the node itself.
+#[derive(Clone, Debug)]
+struct Duties {
+    phase: Phase,
+    /// Configured peers for which there was no `Dial` yet.
+    undialed: Vec<PeerName>,
+    /// Revision of the last policy that was returned.
+    policy: Option<u64>,
+    reads_wall_clock_at: Instant,
+    checks_room_at: Instant,
+    /// Start of the graceful shutdown for which there was no `Stop` yet.
+    leaves_since: Option<Instant>,
+    is_halt_reported: bool,
+}
+
+/// The kind of output that comes next in a drain.
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Readings,
+    Outputs,
+    Work,
+    StateMachine,
+    Stop,
+    Drained,
+}
+
+impl<S: StateMachine> NodeMachine<S> {
+    /// Starts a node from the state that its store has [recovered](crate::node::Storage::recover), at time `now`.
+    ///
+    /// The arguments are those of [`Node::start`]. The state machine runs in [jobs](NodeJob), unless it
+    /// [runs inline](StateMachine::runs_inline).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Node::start`].
+    pub fn start(
+        config: Config,
+        seed: Seed,
+        durable: Durable,
+        state_machine: S,
+        now: Instant,
+    ) -> Result<NodeMachine<S>, StartError>
+    where
+        S: Send + 'static,
+    {
+        let mut node = Node::start(config, seed, durable, state_machine, now)?;
+        node.offload();
+        Ok(NodeMachine::new(node))
+    }
+
+    /// Wraps a node that has had no input yet. Use this for a state machine that is not `Send`.
+    ///
+    /// Unless the node is [offloaded](Node::offload), it calls its state machine inside `handle` and `poll`.
+    #[must_use]
+    pub fn new(mut node: Node<S>) -> NodeMachine<S> {
+        node.hold_queries();
+        let duties = Duties {
+            phase: Phase::Readings,
+            undialed: node.cx.config.peers.iter().rev().cloned().collect(),
+            policy: None,
+            reads_wall_clock_at: node.cx.now,
+            checks_room_at: node.cx.now,
+            leaves_since: None,
+            is_halt_reported: false,
+        };
+        NodeMachine { node, duties }
+    }
+
+    /// Wraps a node whose transport dials the configured peers by itself, and has the policy already.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn connected(node: Node<S>) -> NodeMachine<S> {
+        let mut machine = NodeMachine::new(node);
+        machine.duties.undialed.clear();
+        machine.duties.policy = Some(machine.policy().0);
+        machine
+    }
+
+    /// Returns the ID of the node.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.node.cx.config.id
+    }
+
+    /// Like `poll`, but first shows `observe` the output that a flight recording has for it, if there is one.
+    #[doc(hidden)]
+    pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
+        loop {
+            let (output, next) = match self.duties.phase {
+                Phase::Readings => (self.poll_reading(), Phase::Outputs),
+                Phase::Outputs => match self.node.next_output() {
+                    Some(output) => {
+                        observe(&output);
+                        (self.translate(output), Phase::Outputs)
+                    }
+                    None => (None, Phase::Work),
+                },
+                Phase::Work => {
+                    return self.poll_work().or_else(|| {
+                        self.duties.phase = Phase::StateMachine;
+                        Some(NodeOutput::Settled)
+                    });
+                }
+                Phase::StateMachine => (self.node.lend_state_machine().map(background), Phase::Stop),
+                Phase::Stop => (self.poll_stop(), Phase::Drained),
+                Phase::Drained => return None,
+            };
+            if output.is_some() {
+                return output;
+            }
+            self.duties.phase = next;
+        }
+    }
+
+    /// Returns a copy of this machine around a copy of its node, for the simulator.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_node(&self, node: Node<S>) -> NodeMachine<S> {
+        NodeMachine { node, duties: self.duties.clone() }
+    }
+
+    /// Returns the node, for a simulator that makes the calls of its state machine with [`Node::execute`].
+    #[doc(hidden)]
+    pub fn node_mut(&mut self) -> &mut Node<S> {
+        &mut self.node
+    }
+
+    fn poll_reading(&mut self) -> Option<NodeOutput> {
+        if let Some(peer) = self.duties.undialed.pop() {
+            return Some(NodeOutput::Dial(peer));
+        }
+        let now = self.node.cx.now;
+        if self.duties.reads_wall_clock_at <= now {
+            self.duties.reads_wall_clock_at = now + WALL_CLOCK_INTERVAL;
+            return Some(NodeOutput::ReadWallClock);
+        }
+        if self.checks_room_at().is_some_and(|due| due <= now) {
+            self.duties.checks_room_at = now + ROOM_INTERVAL;
+            return Some(store(StoreOperation::CheckRoom));
+        }
+        None
+    }
+
+    fn translate(&mut self, output: Output) -> Option<NodeOutput> {
+        Some(match output {
+            Output::Write(batch) => store(StoreOperation::Write(batch)),
+            Output::Read { id, read } => store(StoreOperation::Read { id, read }),
+            Output::SaveSnapshot(snapshot) => store(StoreOperation::Save(snapshot)),
+            Output::BuildSnapshot => NodeOutput::Job(NodeJob(Kind::Snapshot(self.node.take_job()?))),
+            Output::Send { to, message } => NodeOutput::Send { to, message: message.into() },
+            Output::Dial(name) => NodeOutput::Dial(name),
+            Output::HangUp(name) => NodeOutput::HangUp(name),
+            Output::Reply { id, reply } => NodeOutput::Reply { id, reply: reply.into() },
+            Output::Gossip(output) => NodeOutput::Gossip(output),
+            Output::Event(event) => NodeOutput::Event(event),
+        })
+    }
+
+    fn poll_work(&mut self) -> Option<NodeOutput> {
+        let (revision, policy) = self.node.policy();
+        if self.duties.policy.replace(revision) != Some(revision) {
+            return Some(NodeOutput::Policy(policy.clone()));
+        }
+        if let Some(work) = self.node.take_work() {
+            return Some(background(work));
+        }
+        self.node.poll_upkeep().map(|task| store(StoreOperation::Upkeep(task)))
+    }
+
+    fn poll_stop(&mut self) -> Option<NodeOutput> {
+        if let Some(halt) = self.node.halted() {
+            let is_reported = core::mem::replace(&mut self.duties.is_halt_reported, true);
+            return (!is_reported).then(|| NodeOutput::Stop(Err(halt.clone())));
+        }
+        if self.node.cx.now < self.leaves_at()? && !self.node.has_left() {
+            return None;
+        }
+        self.duties.leaves_since = None;
+        Some(NodeOutput::Stop(Ok(())))
+    }
+
+    fn checks_room_at(&self) -> Option<Instant> {
+        self.node.accepts_only_deletions().then_some(self.duties.checks_room_at)
+    }
+
+    /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.
+    fn leaves_at(&self) -> Option<Instant> {
+        let since = self.duties.leaves_since?;
+        let extension = if self.node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
+        Some(since + LEAVE_TIMEOUT + extension)
+    }
+}
+
+impl<S: StateMachine> Machine for NodeMachine<S> {
+    type Input = NodeInput;
+    type Output = NodeOutput;
+
+    fn handle(&mut self, now: Instant, input: NodeInput) {
+        self.duties.phase = Phase::Readings;
+        if matches!(input.0, Incoming::Local(LocalInput::Leave)) {
+            self.duties.leaves_since.get_or_insert(now);
+        }
+        self.node.step(now, input.0);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        if self.deadline().is_some_and(|deadline| deadline <= now) {
+            self.duties.phase = Phase::Readings;
+            self.node.fire_timers(now);
+        }
+    }
+
+    fn poll(&mut self) -> Option<NodeOutput> {
+        self.poll_observed(|_| {})
+    }
+
+    /// Returns `None` only if the node has halted.
+    fn deadline(&self) -> Option<Instant> {
+        if self.node.halted().is_some() {
+            return None;
+        }
+        let others = [self.node.next_deadline(), self.checks_room_at(), self.leaves_at()];
+        Some(others.into_iter().flatten().fold(self.duties.reads_wall_clock_at, Instant::min))
+    }
+}
+
+impl<S> Deref for NodeMachine<S> {
+    type Target = Node<S>;
+
+    fn deref(&self) -> &Node<S> {
+        &self.node
+    }
+}
+
+fn store(operation: StoreOperation) -> NodeOutput {
+    NodeOutput::Store(StoreTask(operation))
+}
+
+fn background(work: Work) -> NodeOutput {
+    NodeOutput::Job(NodeJob(Kind::Background(work)))
+}

@@ -1,0 +1,295 @@
+//! The duties that a [`NodeMachine`] takes from its driver, on one node with a store in memory.
+
+use core::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::application::access::{Change, Principal, Sender};
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::{Frozen, StateMachine};
+use crate::base::id::RequestId;
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Proposal;
+use crate::node::interface::job::Kind;
+use crate::node::protocol::request::NodeRequest;
+use crate::node::tests::cluster::{id, name};
+use crate::node::{
+    Caller, Config, Durable, Halt, MemoryStorage, NodeInput, NodeMachine, NodeOutput, OpaqueMessage,
+    OpaqueRequest, Partitioning, Rejection, Reply, Request, Storage, StorageError, WriteBatch,
+};
+use crate::partition::log::{Read, Room};
+use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::Snapshot;
+use crate::{Replicated, Typed};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A store whose disk can be full, and whose upkeep can fail.
+#[derive(Default)]
+struct Store {
+    memory: MemoryStorage,
+    is_full: bool,
+    room_checks: usize,
+    fails_upkeep: bool,
+    upkeeps: usize,
+}
+
+impl Storage for Store {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        let mut durable = self.memory.recover()?;
+        durable.logs = durable.logs.with_room(Room { lacks_snapshot: self.is_full, ..Room::default() });
+        Ok(durable)
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.memory.write(batch)
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        self.memory.read(read)
+    }
+
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.memory.save(snapshot)
+    }
+
+    fn upkeep(&mut self, _task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        self.upkeeps += 1;
+        if self.fails_upkeep {
+            return Err(StorageError::Failed {
+                place: "the disk".to_owned(),
+                reason: "it is broken".to_owned(),
+            });
+        }
+        Ok(UpkeepResult::Declined)
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.room_checks += 1;
+        !self.is_full
+    }
+}
+
+/// The smallest driver. It keeps the outputs that it does not perform.
+struct Driven<S> {
+    node: NodeMachine<S>,
+    store: Store,
+    now: Instant,
+    /// Whether the jobs of the state machine are left undone.
+    is_stuck: bool,
+    outputs: Vec<NodeOutput>,
+}
+
+impl<S: StateMachine + Default + Send + 'static> Driven<S> {
+    fn start(config: Config, mut store: Store) -> Driven<S> {
+        let durable = store.recover().unwrap();
+        let node = NodeMachine::start(config, Seed::new(1), durable, S::default(), Instant::ORIGIN).unwrap();
+        let mut driven = Driven { node, store, now: Instant::ORIGIN, is_stuck: false, outputs: Vec::new() };
+        driven.drain();
+        driven
+    }
+
+    fn leading() -> Driven<S> {
+        let mut driven = Driven::start(alone(), Store::default());
+        driven.pass(5 * SECOND);
+        assert!(driven.node.has_committed_in_its_term());
+        driven.outputs.clear();
+        driven
+    }
+
+    fn drain(&mut self) {
+        let mut results = VecDeque::new();
+        loop {
+            match self.node.poll() {
+                Some(NodeOutput::Store(task)) => results.push_back(task.run(&mut self.store)),
+                Some(NodeOutput::Job(job)) if !self.is_stuck => results.push_back(job.run()),
+                Some(NodeOutput::Settled) => {}
+                Some(other) => self.outputs.push(other),
+                None => match results.pop_front() {
+                    Some(result) => self.node.handle(self.now, result),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn input(&mut self, input: NodeInput) {
+        self.node.handle(self.now, input);
+        self.drain();
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let until = self.now + time;
+        while let Some(deadline) = self.node.deadline().filter(|deadline| *deadline <= until) {
+            self.now = self.now.max(deadline);
+            self.node.handle_timeout(self.now);
+            self.drain();
+        }
+        self.now = until;
+    }
+
+    fn ask(&mut self, id: u64, from: impl Into<Sender>, request: Request) -> Option<Reply> {
+        let request = OpaqueRequest::decode(&OpaqueRequest::from(request).encode()).unwrap();
+        self.input(NodeInput::request(RequestId::new(id), from, request));
+        self.pass(SECOND / 10);
+        self.outputs.iter().find_map(|output| match output {
+            NodeOutput::Reply { id: found, reply } if found.value() == id => Some(reply.clone().into()),
+            _ => None,
+        })
+    }
+
+    fn count(&self, is_counted: impl Fn(&NodeOutput) -> bool) -> usize {
+        self.outputs.iter().filter(|output| is_counted(output)).count()
+    }
+
+    fn stops(&self) -> Vec<&Result<(), Halt>> {
+        self.outputs
+            .iter()
+            .filter_map(|output| if let NodeOutput::Stop(result) = output { Some(result) } else { None })
+            .collect()
+    }
+}
+
+fn alone() -> Config {
+    Config::new(id(1), name(1), BTreeSet::new())
+}
+
+/// A state machine that runs in jobs.
+#[derive(Clone, Default, serde::Deserialize, serde::Serialize)]
+struct Offloaded;
+
+impl Replicated for Offloaded {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &crate::application::state_machine::Context, _command: ()) {}
+
+    fn query(&self, _query: ()) {}
+}
+
+#[test]
+fn configured_peers_are_dialed_once() {
+    let config = Config::new(id(1), name(1), [name(2), name(3)].into());
+    let mut driven = Driven::<KeyValue>::start(config, Store::default());
+    driven.pass(5 * SECOND);
+    for peer in [name(2), name(3)] {
+        assert_eq!(driven.count(|output| matches!(output, NodeOutput::Dial(name) if *name == peer)), 1);
+    }
+}
+
+#[test]
+fn wall_clock_is_read_at_the_start_and_every_ten_seconds() {
+    let mut driven = Driven::<KeyValue>::start(alone(), Store::default());
+    let readings =
+        |driven: &Driven<KeyValue>| driven.count(|output| matches!(output, NodeOutput::ReadWallClock));
+    assert_eq!(readings(&driven), 1);
+    driven.pass(25 * SECOND);
+    assert_eq!(readings(&driven), 3);
+}
+
+#[test]
+fn early_timeout_produces_no_output() {
+    let mut driven = Driven::<KeyValue>::leading();
+    assert!(driven.node.deadline() > Some(driven.now));
+    driven.node.handle_timeout(driven.now);
+    assert!(driven.node.poll().is_none());
+}
+
+#[test]
+fn full_disk_is_checked_until_it_has_room() {
+    let store = Store { is_full: true, ..Driven::<KeyValue>::leading().store };
+    let mut driven = Driven::<KeyValue>::start(alone(), store);
+    driven.pass(5 * SECOND);
+    assert_eq!((driven.node.accepts_only_deletions(), driven.store.room_checks), (true, 3));
+    driven.store.is_full = false;
+    driven.pass(20 * SECOND);
+    assert_eq!((driven.node.accepts_only_deletions(), driven.store.room_checks), (false, 4));
+}
+
+#[test]
+fn scrub_is_a_task_of_the_store_and_a_failed_one_halts_the_node() {
+    let config = Config { partitioning: Some(Partitioning::default()), ..alone() };
+    let mut driven = Driven::<KeyValue>::start(config, Store { fails_upkeep: true, ..Store::default() });
+    driven.pass(3600 * SECOND);
+    assert_eq!(driven.store.upkeeps, 1);
+    assert!(
+        matches!(driven.stops()[..], [Err(Halt::WriteFailed { reason, .. })] if reason.contains("it is broken"))
+    );
+    assert_eq!(driven.node.deadline(), None);
+    assert_eq!(driven.ask(1, Caller::Client, Request::Members), Some(Reply::Rejected(Rejection::Halted)));
+    assert_eq!(driven.stops().len(), 1);
+}
+
+#[test]
+fn graceful_shutdown_stops_once() {
+    let mut driven = Driven::<KeyValue>::leading();
+    driven.input(NodeInput::leave());
+    assert_eq!(driven.stops(), [&Ok(())]);
+    driven.pass(20 * SECOND);
+    assert_eq!(driven.stops(), [&Ok(())]);
+}
+
+#[test]
+fn graceful_shutdown_waits_ten_seconds_for_a_committed_command() {
+    let mut driven = Driven::<Typed<Offloaded>>::leading();
+    driven.is_stuck = true;
+    let command = Request::Propose(Proposal::Command(Typed::<Offloaded>::command(&())));
+    assert_eq!(driven.ask(1, Caller::Client, command), None);
+    assert_eq!(driven.count(|output| matches!(output, NodeOutput::Job(job) if job.uses_state_machine())), 1);
+    driven.input(NodeInput::leave());
+    driven.pass(10 * SECOND - Duration::from_millis(1));
+    assert!(driven.stops().is_empty());
+    driven.pass(Duration::from_millis(1));
+    assert_eq!(driven.stops(), [&Ok(())]);
+}
+
+#[test]
+fn request_has_the_rights_of_its_own_sender_and_the_driver_learns_the_policy() {
+    let mut driven = Driven::<KeyValue>::leading();
+    let shop: Principal = "shop.client".parse().unwrap();
+    let restrict = || Request::from(NodeRequest::ChangePolicy(Change::Restrict(shop, Vec::new())));
+    assert_eq!(driven.ask(1, Caller::Client, restrict()), Some(Reply::Rejected(Rejection::Forbidden)));
+    assert!(matches!(driven.ask(2, Caller::Operator, restrict()), Some(Reply::Done { .. })));
+    assert_eq!(
+        driven
+            .count(|output| matches!(output, NodeOutput::Policy(policy) if policy == driven.node.policy().1)),
+        1
+    );
+    let get = || Request::Query { query: "tea".into() };
+    assert!(matches!(
+        driven.ask(3, Sender::new(shop, None), get()),
+        Some(Reply::Rejected(Rejection::Denied(_)))
+    ));
+    assert!(matches!(driven.ask(4, Caller::Client, get()), Some(Reply::Answer { .. })));
+}
+
+#[test]
+fn request_with_a_reserved_id_is_forbidden() {
+    let mut driven = Driven::<KeyValue>::leading();
+    for reserved in [1 << 63, u64::MAX] {
+        let request = Request::Propose(Proposal::Command("command".into()));
+        assert_eq!(
+            driven.ask(reserved, Caller::Node(id(1)), request),
+            Some(Reply::Rejected(Rejection::Forbidden))
+        );
+    }
+}
+
+#[test]
+fn panic_of_a_snapshot_job_is_its_result() {
+    let job = super::job::NodeJob(Kind::Snapshot(Frozen::new(|| -> Bytes { panic!("out of bounds") })));
+    let result = format!("{:?}", job.run());
+    assert!(result.contains("SnapshotFailed") && result.contains("out of bounds"), "{result}");
+}
+
+#[test]
+fn malformed_bytes_are_no_message_and_no_request() {
+    assert!(OpaqueMessage::decode(&[200]).is_err());
+    assert!(OpaqueRequest::decode(&[]).is_err());
+}

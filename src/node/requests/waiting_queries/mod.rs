@@ -1,0 +1,173 @@
+//! Long polls: holds the queries of watches and lock waiters until a key changes.
+//!
+//! ```text
+//!   query ─► nothing to report? ─► wait ─► a key with its prefix changes ─► released ─► query again ─► reply
+//!                  │ no                └─► some seconds pass ─────────────►
+//!                  └─► reply
+//! ```
+//!
+//! The state machine says whether a query [waits](crate::StateMachine::waits_for), and which keys its commands have
+//! changed. The queries are indexed by their prefixes, so a write touches only those that wait for its key. A released
+//! query is authorized again, and always gets an answer.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::replies::Query;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::knobs::Knob;
+use crate::base::payload;
+use crate::base::shared_map::SharedMap;
+use crate::base::time::Instant;
+use crate::node::Rejection;
+use crate::node::context::Context;
+use crate::node::parts::Part;
+
+/// Maximum number of queries that wait. Further ones are answered at once.
+const WAITING_MAX: usize = 65_536;
+/// Maximum number of released queries that are repeated in one turn. A single change can release all.
+const REPEATED_PER_TURN: usize = 1000;
+/// Maximum time for which a query waits. Its answer then tells the client how far it has seen all changes.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The queries that wait for a change, or for their turn after one.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct WaitingQueries {
+    /// Whether queries may wait. A driver of [`Node`](crate::node::Node) expects an answer at once.
+    pub(in crate::node) is_enabled: bool,
+    /// By their numbers, which are in the order of their deadlines.
+    waiting: SharedMap<u64, Waiting>,
+    by_prefix: SharedMap<(Prefix, u64), ()>,
+    /// Number of waiting queries for each length of a prefix.
+    lengths: BTreeMap<usize, usize>,
+    /// In the order of their release.
+    released: SharedMap<u64, (RequestId, Query)>,
+    last_number: u64,
+    repeated_in_turn: usize,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Waiting {
+    id: RequestId,
+    query: Query,
+    prefix: Prefix,
+    until: Instant,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+struct Prefix(#[serde(serialize_with = "payload::plain")] Bytes);
+
+impl WaitingQueries {
+    /// Holds a query until a key with this prefix changes.
+    pub(in crate::node) fn hold(&mut self, now: Instant, id: RequestId, query: Query, prefix: Bytes) {
+        if self.waiting.len() >= WAITING_MAX {
+            return self.queue(id, query, LogIndex::default());
+        }
+        let number = self.next_number();
+        *self.lengths.entry(prefix.len()).or_default() += 1;
+        let prefix = Prefix(prefix);
+        self.by_prefix.insert((prefix.clone(), number), ());
+        self.waiting.insert(number, Waiting { id, query, prefix, until: now + WAIT_MAX });
+    }
+
+    /// Returns the index, if the keys that change after it are needed.
+    pub(in crate::node) fn watched(&self, after: LogIndex) -> Option<LogIndex> {
+        (!self.waiting.is_empty()).then_some(after)
+    }
+
+    /// Returns the numbers of the queries that wait for one of these keys, or of all queries if the keys are unknown.
+    pub(in crate::node) fn affected_by(&self, keys: Option<&[Bytes]>) -> Vec<u64> {
+        let Some(keys) = keys else { return self.waiting.iter().map(|(number, _)| *number).collect() };
+        // Many keys can have the same prefix.
+        let prefixes: BTreeSet<Prefix> = keys.iter().flat_map(|key| self.prefixes_of(key)).collect();
+        let mut numbers = Vec::new();
+        for prefix in prefixes {
+            let entries = self.by_prefix.iter_from((prefix.clone(), 0)).map(|(entry, ())| entry);
+            numbers.extend(entries.take_while(|(found, _)| *found == prefix).map(|(_, number)| *number));
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+
+    /// Ends the wait of these queries, which have missed no change up to `seen`.
+    pub(in crate::node) fn release(&mut self, numbers: &[u64], seen: LogIndex) {
+        for number in numbers {
+            if let Some(waiting) = self.remove(*number) {
+                self.queue(waiting.id, waiting.query, seen);
+            }
+        }
+    }
+
+    /// Takes the next released query, unless this turn has reached its limit.
+    pub(in crate::node) fn take_released(&mut self) -> Option<(RequestId, Query)> {
+        if self.released.is_empty() || self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
+            return None;
+        }
+        self.repeated_in_turn += 1;
+        let first = *self.released.iter().next()?.0;
+        self.released.remove(&first)
+    }
+
+    /// Iterates over the prefixes of a key that have the length of one for which a query waits.
+    fn prefixes_of(&self, key: &Bytes) -> impl Iterator<Item = Prefix> {
+        self.lengths.range(..=key.len()).map(|(length, _)| Prefix(key.slice(..*length)))
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&number)?;
+        self.by_prefix.remove(&(waiting.prefix.clone(), number));
+        let length = waiting.prefix.0.len();
+        let count = self.lengths.get_mut(&length).expect("the prefix of each waiting query is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.lengths.remove(&length);
+        }
+        Some(waiting)
+    }
+
+    fn queue(&mut self, id: RequestId, query: Query, seen: LogIndex) {
+        let number = self.next_number();
+        self.released.insert(number, (id, Query { seen: Some(seen), ..query }));
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+impl Part for WaitingQueries {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        if !self.released.is_empty() {
+            return Some(cx.now);
+        }
+        if self.waiting.is_empty() {
+            return None;
+        }
+        self.waiting.iter().next().map(|(_, waiting)| waiting.until)
+    }
+
+    /// Releases the queries that have waited long enough.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let late = self.waiting.iter().take_while(|(_, waiting)| waiting.until <= cx.now);
+        let late: Vec<u64> = late.map(|(number, _)| *number).collect();
+        self.release(&late, cx.applied);
+    }
+
+    fn begin_turn(&mut self, _: &mut Context) {
+        self.repeated_in_turn = 0;
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        self.release(&self.affected_by(None), cx.applied);
+        for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
+            cx.refuse_request(*id, Rejection::Halted);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! [`NodeBuilder`]: starts a node from a complete configuration, without a client.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use super::launch::{LaunchError, OwnerLink, Parts, RunningNode};
+use super::memory::{MemoryBudget, index_bytes};
+use super::settings::NodeSettings;
+use crate::application::state_machine::StateMachine;
+use crate::driver::recorder::{self};
+use crate::driver::{Clock, Observer, Storage, ThreadDisk};
+use crate::node::Config;
+use crate::quic::{ConnectionLimits, Credentials};
+
+/// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
+///
+/// This is the layer below [`RaftNode`](crate::RaftNode), which most applications use instead. It starts no client, and
+/// the node does not serve join requests. Create a builder with [`new`](Self::new), set its fields, and call
+/// [`start`](Self::start) or [`start_on`](Self::start_on).
+#[derive(Clone, Debug)]
+pub struct NodeBuilder {
+    /// Configuration of the node. Gossip, if enabled, uses the IP address of `bind` and the port of the gossip
+    /// address.
+    pub config: Config,
+    /// Socket address on which the node listens.
+    pub bind: SocketAddr,
+    /// Directory for the node's data; created if it does not exist.
+    pub data_dir: PathBuf,
+    /// Certificate and private key of the node, and the certificate authorities that it trusts.
+    pub credentials: Credentials,
+    /// Limits on connections and requests from clients and peers.
+    pub limits: ConnectionLimits,
+    /// Settings of the flight recorder; `None` disables it.
+    pub recorder: Option<recorder::Settings>,
+}
+
+impl NodeBuilder {
+    /// Creates a builder with the default connection limits and no flight recorder.
+    #[must_use]
+    pub fn new(config: Config, bind: SocketAddr, data_dir: PathBuf, credentials: Credentials) -> NodeBuilder {
+        let (limits, recorder) = (ConnectionLimits::default(), None);
+        NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
+    }
+
+    /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
+    #[must_use]
+    pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
+        self.config.limits = budget.limits(self.config.limits);
+        self.limits = budget.connections(self.limits);
+        if let Some(given) = &mut self.config.partitioning {
+            given.replicas = budget.replicas(given.replicas);
+        }
+        if let Some(recorder) = &mut self.recorder {
+            recorder.bytes = budget.recorder_bytes();
+        }
+        self
+    }
+
+    /// Validates the configuration and the identity in the certificate, without starting anything.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that [`start`](NodeBuilder::start) would return for them.
+    pub fn check(&self) -> Result<(), LaunchError> {
+        NodeSettings::from(self.clone()).check_identity()?;
+        self.config.validate()?;
+        Ok(())
+    }
+
+    /// Starts the node with `state_machine`, and attaches `observer` to its driver. Pass `()` for no observer.
+    ///
+    /// Call this inside a tokio runtime. It blocks while it reads the log, and returns as soon as the node is running,
+    /// without waiting for its peers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, or if the certificate, a port or the data directory cannot be used.
+    pub fn start<S, O>(self, state_machine: S, observer: O) -> Result<RunningNode, LaunchError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+    {
+        NodeSettings::from(self).start_tethered(OwnerLink::default(), state_machine, observer)
+    }
+
+    /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
+    ///
+    /// `bind` and `data_dir` are ignored. The store runs on its own thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](NodeBuilder::start), or with [`LaunchError::NoGossipSocket`].
+    pub fn start_on<S, O, St, C>(
+        self,
+        parts: Parts<St, C>,
+        state_machine: S,
+        observer: O,
+    ) -> Result<RunningNode, LaunchError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+        St: Storage + Send + 'static,
+        C: Clock + Send + 'static,
+    {
+        NodeSettings::from(self).launch(
+            parts,
+            ThreadDisk::start,
+            tokio::spawn,
+            OwnerLink::default(),
+            state_machine,
+            observer,
+        )
+    }
+}
+
+impl From<NodeBuilder> for NodeSettings {
+    fn from(builder: NodeBuilder) -> NodeSettings {
+        let NodeBuilder { config, bind, data_dir, credentials, limits, recorder } = builder;
+        NodeSettings {
+            index_bytes: index_bytes(&config),
+            config,
+            bind,
+            data_dir,
+            credentials,
+            connections: limits,
+            recorder,
+            scrub_rate: None,
+            shared: None,
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The settings from which every node starts, whichever constructor an application has called.
+//!
+//! ```text
+//!   RaftConfig ─┐
+//!   NodeFile ───┼─► NodeSettings ─► launch
+//!   NodeBuilder ┘
+//! ```
+//!
+//! `RaftConfig`, `NodeBuilder` and the settings of a file have only public fields, so they cannot grow. A new setting goes here,
+//! and each constructor that offers it fills it in. Nothing after this point reads a file or sends a request to configure a node.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::driver::recorder;
+use crate::node::Config;
+use crate::quic::join::SharedSettings;
+use crate::quic::{ConnectionLimits, Credentials};
+
+/// Everything that a node needs to start.
+pub(crate) struct NodeSettings {
+    pub(crate) config: Config,
+    pub(crate) bind: SocketAddr,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) credentials: Credentials,
+    pub(crate) connections: ConnectionLimits,
+    pub(crate) recorder: Option<recorder::Settings>,
+    /// Size of the store's cache of batch positions.
+    pub(crate) index_bytes: usize,
+    /// Limit of the scrub in bytes per second, if it is not the default.
+    pub(crate) scrub_rate: Option<u64>,
+    /// The settings that a joining node inherits. With `None`, the node serves no join requests.
+    pub(crate) shared: Option<SharedSettings>,
+}
