@@ -7,7 +7,7 @@
 //!
 //! | To embed | Use | Example |
 //! |---|---|---|
-//! | a complete node: Raft, sessions, SWIM and partitions | [`Node`](node::Node) | [`tcp_node`](crate::guide::examples::tcp_node) |
+//! | a complete node: Raft, sessions, SWIM and partitions | [`NodeMachine`](node::NodeMachine) | [`tcp_node`](crate::guide::examples::tcp_node) |
 //! | membership and failure detection only | [`Swim`](swim::Swim) | [`udp_swim`](crate::guide::examples::udp_swim) |
 //! | consensus only | [`Raft`](raft::Raft) | |
 //! | a client with sessions and retries | [`ClientMachine`](client::ClientMachine) | |

@@ -1,14 +1,14 @@
 //! A complete cluster node as one sans-IO [`Machine`].
 //!
-//! Use this module to embed a node in your own event loop, with your own transport and storage. Start with [`Node`],
-//! which documents the contract, and [the guide](crate::guide::driving).
+//! Use this module to embed a node in your own event loop, with your own transport and storage. Start with
+//! [`NodeMachine`], which documents the contract, and [the guide](crate::guide::driving).
 //!
-//! A node consumes [`Input`]s and produces [`Output`]s. Inside it, the formation protocol bootstraps the cluster, Raft
+//! A node consumes inputs and produces outputs. Inside it, the formation protocol bootstraps the cluster, Raft
 //! replicates the log, your state machine applies it, and SWIM detects failed members. The durability gate holds each
 //! message back until the state that it depends on is durable.
 //!
 //! ```text
-//!                 ┌──────────────────────────── Node ────────────────────────────┐
+//!                 ┌──────────────────────────── node ────────────────────────────┐
 //!  Link ──────────┼─► formation ──Record──► gate ──────────────────────── Write ─┼──► disk
 //!  Message ───────┼─► formation / raft ──Persist─► gate                          │
 //!  Request ───────┼─► queue ─► raft ──Send─► gate ──(when durable)──────── Send ─┼──► peers
@@ -27,40 +27,38 @@
 //! # Compatibility
 //!
 //! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] will not gain variants, and [`Status`],
-//! [`Config`] and [`Limits`] will not gain fields, so a driver may match and construct them exhaustively. New features
-//! are carried inside existing variants, and are exposed through their own methods and `#[non_exhaustive]` types, such
-//! as [`Node::health`]. `src/node/compat/mod.rs` describes how each type is extended.
+//! [`Config`] and [`Limits`] will not gain fields, so a program may match and construct them exhaustively. New features
+//! have their own methods and `#[non_exhaustive]` types, such as [`Node::health`].
 //!
 //! # Source layout
 //!
-//! Each kind of pending work is a *part*: a type in its own file that implements the trait in `part`. `state` lists the
-//! parts, and `context` holds what they share, including `links` and `replies`. A part may read other parts, but
-//! changes only itself and the context. `route` connects the parts: every output of an inner protocol and every message
-//! from a peer passes through it.
+//! Each kind of pending work is a *part*: a type in its own file that implements the trait in `parts`. A part may read other
+//! parts, but changes only itself and the context.
 //!
-//! | Module | Responsibility |
+//! | Structure | Responsibility |
 //! |---|---|
-//! | `requests` | Permissions, pending proposals and reads, forwarding, reply scheduling and metadata watches |
-//! | `policy` | The access policy at the end of the log |
-//! | `snapshots` | Building and saving snapshots, and transferring them to followers in chunks |
-//! | `membership` | Joining a cluster, promoting learners, and choosing the peers to connect to |
-//! | `gossip` | Running SWIM, once the first write is durable |
-//! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
-//! | `background` | Jobs that the driver runs on another thread |
+//! | `interface` | [`NodeMachine`], and the adapter that makes [`Node`] a `Machine` |
+//! | `api` | The released types |
+//! | `protocol` | The private types that the node works on |
+//! | `compat` | The translation between the two, and the wire format |
+//! | `parts` | The trait of the parts, their list, and images of them |
+//! | `context` | What the parts share: time, protocols, replicated state and outputs |
+//! | `route` | The wiring: every input, and every output of an inner protocol, passes through it |
+//!
+//! | Subject | Responsibility |
+//! |---|---|
+//! | `gate` | Holding each message until the writes that it depends on are durable |
+//! | `requests` | Permissions, pending proposals and reads, forwarding, waiting queries, and scheduling replies |
 //! | `executor` | Running the state machine on another thread |
-//! | `state_transfer` | Upkeep and transfer of a state on disk |
-//! | `export` | Exporting the state for a backup |
-//! | `features` | Feature levels for rolling upgrades |
-//! | `lease_timer` | Expiring sessions and firing timers in an idle cluster |
-//! | `leaving` | Graceful shutdown |
-//! | `other_cluster` | Detecting split brain between two clusters of the same name |
-//! | `readiness` | Deciding whether the cluster can rely on this node while another one is stopped |
-//! | `diagnosis` | Finding lasting problems of the disk, the connections and the followers |
+//! | `snapshots` | Building, saving and transferring snapshots, and the transfer of a state on disk |
+//! | `membership` | Joining, promoting learners, connections, gossip, graceful shutdown, and detecting a second cluster |
+//! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
+//! | `time` | Cluster time, and expiring sessions and firing timers in an idle cluster |
+//! | `upgrades` | Feature levels, and negotiating the version of the state machine |
+//! | `divergence` | Comparing the state machines of the nodes |
+//! | `health` | Readiness, lasting problems, and the reports about both |
+//! | `backup` | Exporting the state for a backup |
 //! | `recovery` | Forced recovery from one node after the permanent loss of a quorum |
-//! | `rules` | Negotiating the version of the state machine |
-//! | `comparison` | Detecting state machines that have diverged |
-//! | `audits` | Comparing and measuring large states |
-//! | `about` | Reporting health and the status of the state machine |
 
 mod api;
 pub(crate) mod backup;
@@ -134,70 +132,29 @@ pub type Transfer = SnapshotMessage;
 #[deprecated(note = "renamed to `ForcedRecovery`")]
 pub type Survivor = ForcedRecovery;
 
-/// A cluster node that replicates the state machine `S`, without performing any IO.
+/// The state of a cluster node, and its first sans-IO interface.
 ///
-/// A node never touches a socket, a disk, a clock or a source of entropy. It is deterministic: the same configuration,
-/// seed, durable state and timed inputs produce the same outputs. A *driver* performs the IO for it. Most applications
-/// use `RaftNode`, which includes a driver for tokio and QUIC.
+/// A new driver should use [`NodeMachine`], which wraps this type and has the same read-only methods.
 ///
 /// # Driving a node
 ///
-/// Create the node with [`Node::start`], and run it in the [event loop](crate::guide::driving#the-event-loop) that the guide
-/// describes. Besides the methods of [`Machine`], that loop calls [`poll_job`](Node::poll_job) and
-/// [`poll_upkeep`](Node::poll_upkeep).
+/// As a [`Machine`], this type consumes [`Input`]s and produces [`Output`]s. Its driver has the
+/// [duties of any driver](crate::guide::driving#duties-of-a-driver), and does the following itself:
 ///
-/// The node calls its state machine inside these methods, unless you [`offload`](Node::offload) it.
+/// - It dials the configured [`peers`](Config::peers), and passes [`Input::WallClock`] at startup and every few seconds.
+/// - It performs the operations of the store. It passes [`Input::Written`] only for the batch in flight, once that is durable.
+///   The node panics at any other ID.
+/// - After each drain, it calls [`poll_job`](Node::poll_job) and [`poll_upkeep`](Node::poll_upkeep), and stops if the node
+///   has [`halted`](Node::halted).
+/// - It calls [`offload`](Node::offload). Otherwise the node calls its state machine inside `handle` and `poll`.
+/// - It passes [`Input::sender`] before the requests of each named caller, and follows [`policy`](Node::policy).
+/// - While the node [accepts only deletions](Node::accepts_only_deletions), it checks the disk every few seconds.
+/// - After [`Input::Leave`], it waits for [`has_left`](Node::has_left), with a timeout.
 ///
-/// The driver must also guarantee the following:
-///
-/// - Time never decreases. Otherwise the node panics.
-/// - A [`WriteBatch`] is written atomically, and [`Input::Written`] is passed only after the batch is durable.
-/// - The sender of each message and the caller of each request are authenticated. The node trusts both.
-///
-/// The network may lose, duplicate and reorder messages. [The guide](crate::guide::driving) describes every input and
-/// output, and `examples/own_loop.rs` drives three nodes and a client.
-///
-/// # Examples
-///
-/// A single node bootstraps a cluster and elects itself, with simulated time and a value as its disk:
-///
-/// ```
-/// use std::collections::{BTreeSet, VecDeque};
-///
-/// use rivven_cluster::KeyValue;
-/// use rivven_cluster::id::NodeId;
-/// use rivven_cluster::proto::machine::Machine;
-/// use rivven_cluster::proto::node::{Config, Durable, Input, Node, Output};
-/// use rivven_cluster::proto::rng::Seed;
-/// use rivven_cluster::proto::time::Instant;
-///
-/// let config = Config::new(NodeId::new(1).unwrap(), "node1.example:9093".parse()?, BTreeSet::new());
-/// let mut disk = Durable::default();
-/// let mut now = Instant::ORIGIN;
-/// let mut node = Node::start(config, Seed::new(1), disk.clone(), KeyValue::default(), now)?;
-///
-/// let mut inputs = VecDeque::new();
-/// while !node.has_committed_in_its_term() {
-///     while let Some(output) = node.poll() {
-///         match output {
-///             Output::Write(batch) => {
-///                 disk.apply(&batch);
-///                 inputs.push_back(Input::Written(batch.id));
-///             }
-///             // A real driver must perform every output.
-///             other => println!("{other:?}"),
-///         }
-///     }
-///     if let Some(input) = inputs.pop_front() {
-///         node.handle(now, input);
-///     } else if let Some(deadline) = node.deadline() {
-///         now = now.max(deadline);
-///         node.handle_timeout(now);
-///     }
-/// }
-/// assert_eq!(node.standing().unwrap().leader, NodeId::new(1));
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// The node answers every query at once, so watches and lock waiters poll in a busy loop unless the driver holds a reply for
+/// which [`StateMachine::waits_for`] returns a prefix. It releases that query after a few seconds, or when
+/// [`changed_keys`](StateMachine::changed_keys) has a key with the prefix or returns `None`, and answers it with
+/// [`query_again`](StateMachine::query_again). This does not work together with `offload`.
 pub struct Node<S> {
     cx: Context,
     state: State,

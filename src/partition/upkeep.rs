@@ -1,7 +1,7 @@
 //! The work that a node asks of its store in order to find and repair damaged records.
 //!
 //! ```text
-//!   node ── Node::poll_upkeep ───► driver ── Storage::upkeep ──► store
+//!   node ── task of the store ───► driver ── Storage::upkeep ──► store
 //!        ◄─ Input::upkeep_done ──        ◄─ UpkeepResult ─────
 //! ```
 //!

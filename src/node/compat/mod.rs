@@ -27,7 +27,7 @@
 //!
 //! A field of [`Health`](super::Health) goes last in `health`, and a [`Rejection`](super::Rejection) gets a prefix in
 //! `rejection`. A request for records is a question of an exchange. An output is an [`Event`](super::Event) if a driver may
-//! ignore it, and otherwise a job.
+//! ignore it, and otherwise a job or a task of the store.
 //!
 //! * New variants and fields come last, and none is ever removed or reordered.
 //! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a question that is asked

@@ -7,11 +7,11 @@
 //!
 //! # The idea
 //!
-//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`TaskKind`] at a
+//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It schedules one task at a
 //! time, and lends the state machine to a background job that carries it out:
 //!
 //! ```text
-//!   node ─► task ─► task + state machine ─► (another thread) ─► results + state machine ─► node
+//!   node ─► task + state machine ─► (another thread) ─► results + state machine ─► node
 //! ```
 //!
 //! The job only *precomputes* what the state machine returns. When it has finished, the node runs the same code as
@@ -28,7 +28,7 @@
 //! | `task` | The calls of one task |
 //! | `loan` | Moving the state machine to a job and back |
 //! | `host` | Choosing between a result and a call |
-//! | `route::executor` | Giving tasks, and continuing with their results |
+//! | `route::executor` | Scheduling tasks, and continuing with their results |
 //! | `requests::throttle` | Backpressure on the leader |
 
 pub(super) mod calls;
@@ -83,7 +83,7 @@ impl ReadOnlyCall {
 /// A read-only call, with its caller and the time at which it was queued.
 pub(super) type Queued = (Instant, RequestId, ReadOnlyCall);
 
-/// Work for the state machine.
+/// The kind of a [`Task`](task::Task). Its data is gathered when it begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum TaskKind {
     /// Apply the next committed entries.

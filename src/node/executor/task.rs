@@ -16,7 +16,7 @@ use crate::raft::Entry;
 /// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
 const CALLS_MAX: usize = 2048;
 
-/// The calls that an [`Order`](super::Order) stands for.
+/// Calls of the state machine, with their arguments.
 pub(in crate::node) enum Task {
     /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
     Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },

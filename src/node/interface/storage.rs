@@ -34,6 +34,17 @@ pub struct Owner {
 /// - **Errors are final.** Never retry a failed write or sync. The node halts, and recovers at its next start.
 ///
 /// [`Durable::apply`] is the reference model: `recover` returns the result of applying all written batches in order.
+///
+/// # Writing a store
+///
+/// `rivven_sim::storage_suite!` tests the contract, and `examples/tcp_node.rs` has a store of one file.
+///
+/// - Lock the store before you recover it. Recovery writes, so a second process could destroy the data of a running node.
+/// - Write each snapshot only once. After [`save`](Storage::save), a later batch contains the same snapshot with its whole
+///   state. Either write it with the batch and do nothing in `save`, which is simple but delays the log, or write it in `save` and
+///   only a reference with the batch.
+/// - [`Durable`] does not implement `Serialize`. Without partitions, you can compact a log by copying its fields into one batch.
+/// - Decode batches with [`decode_state`](crate::wire::codec::decode_state), because `decode` rejects values above 64 MiB.
 pub trait Storage: Send {
     /// Returns the durable state. Called once, before the first write.
     ///

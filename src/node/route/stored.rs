@@ -45,7 +45,7 @@ impl<S: StateMachine> Node<S> {
         self.cx.lacks_state
     }
 
-    /// Message -> fetch or transfers.
+    /// Message -> state transfer or snapshot transfers.
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
         let Node { cx, state, .. } = self;
         match message {

@@ -60,7 +60,7 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 /// The [`StateMachine`] for a state that lives in a [`Database`], and may be larger than memory.
 ///
 /// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A driver
-/// of your own must call [`Node::offload`](crate::node::Node::offload). See [the guide](crate::guide::state_on_disk).
+/// of `Node` must call [`Node::offload`](crate::node::Node::offload). See [the guide](crate::guide::state_on_disk).
 pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
