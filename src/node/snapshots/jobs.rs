@@ -63,7 +63,8 @@ impl Jobs {
         &mut self,
         encode: impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static,
     ) {
-        (self.next_checksum, self.failure) = Default::default();
+        self.next_checksum = Default::default();
+        self.failure = Default::default();
         let (checksum, failure) = (Arc::clone(&self.next_checksum), Arc::clone(&self.failure));
         let database = self.database.clone();
         self.begin(move || {

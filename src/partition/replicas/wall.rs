@@ -14,39 +14,47 @@ use crate::partition::retention::STEP;
 /// Wall-clock time, extended by the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct WallClock {
-    /// Last accepted reading, and when it was taken.
-    last: (WallSeconds, Instant),
+    /// Last accepted reading.
+    last: Reading,
     /// Start of the steady period.
     since: Instant,
     is_trusted: bool,
-    /// First reading after a step that is not accepted yet, and when it was taken.
-    stepped: Option<(WallSeconds, Instant)>,
+    /// First reading after a step that is not accepted yet.
+    stepped: Option<Reading>,
 }
 
-/// Returns the time at `now`, from an earlier reading.
-fn now_by((said, then): (WallSeconds, Instant), now: Instant) -> WallSeconds {
-    said.plus(now.saturating_since(then))
+/// A time of the system's clock, and when it was read.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Reading {
+    time: WallSeconds,
+    at: Instant,
+}
+
+impl Reading {
+    fn extended_to(self, now: Instant) -> WallSeconds {
+        self.time.plus(now.saturating_since(self.at))
+    }
 }
 
 impl WallClock {
-    pub(super) fn start(now: Instant, said: WallSeconds) -> WallClock {
-        WallClock { last: (said, now), since: now, is_trusted: false, stepped: None }
+    pub(super) fn start(now: Instant, time: WallSeconds) -> WallClock {
+        WallClock { last: Reading { time, at: now }, since: now, is_trusted: false, stepped: None }
     }
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `proves_after`.
-    pub(super) fn note(&mut self, now: Instant, said: WallSeconds, proves_after: Duration) {
-        let agrees = |with| now_by(with, now).0.abs_diff(said.0) <= STEP;
+    pub(super) fn note(&mut self, now: Instant, time: WallSeconds, proves_after: Duration) {
+        let agrees = |with: Reading| with.extended_to(now).0.abs_diff(time.0) <= STEP;
         if agrees(self.last) {
-            self.last = (said, now);
+            self.last = Reading { time, at: now };
             self.stepped = None;
             self.is_trusted |= self.since + proves_after <= now;
         } else if !self.is_trusted {
-            *self = WallClock::start(now, said);
+            *self = WallClock::start(now, time);
         } else {
             match self.stepped.filter(|stepped| agrees(*stepped)) {
-                None => self.stepped = Some((said, now)),
-                Some((_, since)) if since + proves_after <= now => {
-                    *self = WallClock { last: (said, now), since, stepped: None, ..*self };
+                None => self.stepped = Some(Reading { time, at: now }),
+                Some(Reading { at: since, .. }) if since + proves_after <= now => {
+                    *self = WallClock { last: Reading { time, at: now }, since, stepped: None, ..*self };
                 }
                 Some(_) => {}
             }
@@ -55,7 +63,7 @@ impl WallClock {
 
     /// Returns the wall-clock time at `now`.
     pub(super) fn now(&self, now: Instant) -> WallSeconds {
-        now_by(self.last, now)
+        self.last.extended_to(now)
     }
 
     /// Returns whether the clock has been steady for long enough to expire records by it.

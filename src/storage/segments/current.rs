@@ -60,8 +60,10 @@ impl<F: Folder> Current<F> {
     pub(super) fn start(
         folder: &F,
         segment: Segment,
-        (length, spare): (u64, Option<Spare>),
-        (serial, checksum): (u64, u32),
+        length: u64,
+        spare: Option<Spare>,
+        serial: u64,
+        checksum: u32,
     ) -> io::Result<Current<F>> {
         let (mut file, beside, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),

@@ -401,8 +401,8 @@ impl<F: Folder> SegmentStorage<F> {
             self.supply.wait();
             self.spares.take(length)
         });
-        let file = (length, spare);
-        let next = Current::start(&self.folder, segment, file, (self.current.serial, self.current.checksum))?;
+        let next =
+            Current::start(&self.folder, segment, length, spare, self.current.serial, self.current.checksum)?;
         let before = core::mem::replace(&mut self.current, next);
         self.full.push_back(before.fill());
         self.heads_cache.begin(segment.number);

@@ -111,7 +111,7 @@ pub(super) fn read<F: Folder>(
             Current { file, segment, length, begin: end - written, end, serial, checksum, highest }
         }
         None => {
-            let began = Current::start(folder, first, (segment_bytes, None), (serial, checksum));
+            let began = Current::start(folder, first, segment_bytes, None, serial, checksum);
             began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
         }
     };

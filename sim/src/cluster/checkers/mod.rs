@@ -492,8 +492,11 @@ impl Checkers {
         self.coordination = None;
         self.after_loss.continues_above(self.last);
         self.groups.continues_alone();
-        (self.cluster_time, self.read_indexes, self.readiness, self.commit, self.latest_leader) =
-            Default::default();
+        self.cluster_time = Default::default();
+        self.read_indexes = Default::default();
+        self.readiness = Default::default();
+        self.commit = Default::default();
+        self.latest_leader = Default::default();
         self.logs = LogMatching::default();
         self.elections = ElectionSafety::default();
     }

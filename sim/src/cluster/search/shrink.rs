@@ -61,12 +61,19 @@ impl Shrink for Scenario {
         },
         |scenario| {
             changed(scenario, |shape| {
-                (shape.blunders, shape.adds_by_hand, shape.gossips_at_wildcard) = Default::default();
+                shape.blunders = Default::default();
+                shape.adds_by_hand = Default::default();
+                shape.gossips_at_wildcard = Default::default();
             })
         },
         |scenario| changed(scenario, |shape| shape.backs_up = false),
         |scenario| changed(scenario, |shape| shape.restricts = false),
-        |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
+        |scenario| {
+            changed(scenario, |shape| {
+                shape.knobs = Default::default();
+                shape.record_limits = Default::default();
+            })
+        },
     ];
 
     fn faults(&self) -> &[Window] {

@@ -246,17 +246,23 @@ macro_rules! database_suite {
 
             #[test]
             fn view_shows_exactly_the_commits_before_it() {
-                (1..=5).for_each(suite::views_are_isolated::<$rig>);
+                for seed in 1..=5 {
+                    suite::views_are_isolated::<$rig>(seed);
+                }
             }
 
             #[test]
             fn commit_is_atomic_and_synced_commit_survives_a_power_loss() {
-                (1..=3).for_each(suite::commits_are_atomic::<$rig>);
+                for seed in 1..=3 {
+                    suite::commits_are_atomic::<$rig>(seed);
+                }
             }
 
             #[test]
             fn copy_of_the_rows_behaves_like_the_original() {
-                (1..=5).for_each(suite::copies_are_complete::<$rig>);
+                for seed in 1..=5 {
+                    suite::copies_are_complete::<$rig>(seed);
+                }
             }
         }
     };

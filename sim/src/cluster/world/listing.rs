@@ -98,7 +98,9 @@ impl Listing {
     }
 
     fn is_sound(&mut self) {
-        (self.decayed, self.holes, self.is_damaged) = Default::default();
+        self.decayed = Default::default();
+        self.holes = Default::default();
+        self.is_damaged = Default::default();
     }
 
     pub(super) fn has_decayed(&self) -> bool {

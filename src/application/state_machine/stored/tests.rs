@@ -30,7 +30,8 @@ impl Database for Table {
     }
 
     fn clear(&mut self) -> DatabaseResult<()> {
-        (self.rows, self.journal) = Default::default();
+        self.rows = Default::default();
+        self.journal = Default::default();
         Ok(())
     }
 

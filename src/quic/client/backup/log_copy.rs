@@ -16,6 +16,8 @@ use tokio::time::Instant;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
+use crate::client::ClientError;
+use crate::node::Rejection;
 use crate::node::{Reply, Request};
 use crate::partition::log::What;
 use crate::partition::records::{self, RecordsError};
@@ -85,7 +87,7 @@ impl LogCopy {
     }
 
     /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
-    pub(super) async fn step(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
+    pub(super) async fn step(&mut self, replicas: &Replicas) -> Result<Vec<What>, CopyError> {
         self.steps += 1;
         let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.epoch)) else {
             return self.align(replicas).await;
@@ -98,17 +100,17 @@ impl LogCopy {
             ReadOutcome::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
             ReadOutcome::OutOfRange => {
                 self.matches_in = None;
-                return Err("the leader does not have the records".to_owned());
+                return Err(CopyError::Missing);
             }
         };
         batches.retain(|batch| batch.first < left.end);
         let (Some(first), Some(last)) = (batches.first().map(|batch| batch.first), batches.last()) else {
-            return Err("the leader has sent other records".to_owned());
+            return Err(CopyError::OtherRecords);
         };
         if first < left.start && self.last.is_some() {
             self.last = None;
             self.matches_in = None;
-            return Err("a batch was repaired after a part of it was skipped".to_owned());
+            return Err(CopyError::Repaired);
         }
         let end = last.end();
         self.left = Some(end..left.end);
@@ -122,7 +124,7 @@ impl LogCopy {
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
-    async fn align(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
+    async fn align(&mut self, replicas: &Replicas) -> Result<Vec<What>, CopyError> {
         let log = match replicas.offsets().await? {
             Some(log) => log,
             None => replicas.start().await?..UNBOUNDED,
@@ -148,10 +150,10 @@ impl LogCopy {
     }
 
     /// Searches for the end of the damaged records at the start of `left`. Returns the batch that stands for them.
-    async fn skip_damage(&mut self, replicas: &Replicas, left: Range<Offset>) -> Result<Batch, String> {
+    async fn skip_damage(&mut self, replicas: &Replicas, left: Range<Offset>) -> Result<Batch, CopyError> {
         let waited = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
         if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
-            return Err("they are damaged".to_owned());
+            return Err(CopyError::Damaged);
         }
         let (mut end, mut epoch) = (left.start.next(), replicas.epoch);
         while end < left.end.min(left.start.plus(PROBES_MAX)) {
@@ -159,10 +161,10 @@ impl LogCopy {
                 ReadOutcome::Damaged => end = end.next(),
                 ReadOutcome::Batches(batches) => {
                     let sound = batches.first().filter(|batch| batch.first == end);
-                    epoch = sound.ok_or("they were repaired just now")?.epoch;
+                    epoch = sound.ok_or(CopyError::NoLongerDamaged)?.epoch;
                     break;
                 }
-                ReadOutcome::OutOfRange => return Err("the leader does not have the records".to_owned()),
+                ReadOutcome::OutOfRange => return Err(CopyError::Missing),
             }
         }
         let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
@@ -175,26 +177,26 @@ impl LogCopy {
 
 impl Replicas {
     /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
-    async fn offsets(&self) -> Result<Option<Range<Offset>>, String> {
+    async fn offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
         match self.ask(&self.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
             Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
             Err(PartitionRequestError::NotAvailable) => Ok(None),
-            Err(error) => Err(format!("{}: {error}", self.leader)),
+            Err(error) => Err(CopyError::Refused(self.leader.clone(), error)),
         }
     }
 
     /// Returns the start of the leader's log.
-    async fn start(&self) -> Result<Offset, String> {
+    async fn start(&self) -> Result<Offset, CopyError> {
         let answer = self.ask(&self.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
         start_in(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected(),
-            Err(error) => format!("{}: {error}", self.leader),
+            Err(error) => CopyError::Refused(self.leader.clone(), error),
         })
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
-    async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, String> {
+    async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
         let found = self.read_at(&self.leader, from, bytes).await?;
         let mut failure = None;
         for follower in self.followers.iter().filter(|_| matches!(found, ReadOutcome::Damaged)) {
@@ -207,12 +209,10 @@ impl Replicas {
         failure.map_or(Ok(found), Err)
     }
 
-    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, String> {
+    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
         let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.leader };
         match self.ask(address, PartitionRequest::Consume(consume)).await? {
-            Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => {
-                Err("they are not committed, because too few replicas are in sync".to_owned())
-            }
+            Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
                 batches
                     .truncate(batches.iter().take_while(|batch| records::is_sound(&batch.records)).count());
@@ -221,7 +221,7 @@ impl Replicas {
             Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),
             Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(ReadOutcome::Damaged),
             Err(PartitionRequestError::OutOfRange { .. }) => Ok(ReadOutcome::OutOfRange),
-            Err(error) => Err(format!("{address}: {error}")),
+            Err(error) => Err(CopyError::Refused(address.clone(), error)),
         }
     }
 
@@ -230,16 +230,43 @@ impl Replicas {
         &self,
         address: &PeerName,
         ask: PartitionRequest,
-    ) -> Result<Result<Answer, PartitionRequestError>, String> {
+    ) -> Result<Result<Answer, PartitionRequestError>, CopyError> {
         let request = Request::Ask { partition: self.partition, epoch: Some(self.epoch), ask };
-        match self.client.request(address, request).await.map_err(|error| error.to_string())? {
+        match self.client.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
-            Reply::Rejected(rejection) => Err(format!("{address}: {rejection}")),
+            Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
             _ => Err(self.unexpected()),
         }
     }
 
-    fn unexpected(&self) -> String {
-        format!("{} has sent an unexpected answer", self.leader)
+    fn unexpected(&self) -> CopyError {
+        CopyError::Unexpected(self.leader.clone())
     }
+}
+
+/// The reason why a step of a copy has failed. The copy may be retried.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CopyError {
+    #[error("the leader does not have the records")]
+    Missing,
+    #[error("the leader has sent other records")]
+    OtherRecords,
+    #[error("a batch was repaired after a part of it was skipped")]
+    Repaired,
+    #[error("they are damaged")]
+    Damaged,
+    #[error("they were repaired just now")]
+    NoLongerDamaged,
+    #[error("the partition has no leader")]
+    NoLeader,
+    #[error("they are not committed, because too few replicas are in sync")]
+    Uncommitted,
+    #[error("{0}: {1}")]
+    Refused(PeerName, PartitionRequestError),
+    #[error("{0}: {1}")]
+    Rejected(PeerName, Rejection),
+    #[error("{0} has sent an unexpected answer")]
+    Unexpected(PeerName),
+    #[error(transparent)]
+    Client(#[from] ClientError),
 }

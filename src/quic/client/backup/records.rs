@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::log_copy::CopyError;
 use super::log_copy::{LogCopy, Replicas};
 use super::{OnlineBackupError, Output};
 use crate::base::id::{LogIndex, PartitionId, TopicId};
@@ -43,7 +44,7 @@ struct RecordCopier<'a> {
     read_bytes: u32,
     /// Copies that can continue, by the time of their last batch and their number of reads.
     ready: BTreeMap<(WallSeconds, u64, PartitionId), LogCopy>,
-    running: JoinSet<(LogCopy, Result<Vec<What>, String>)>,
+    running: JoinSet<(LogCopy, Result<Vec<What>, CopyError>)>,
     /// Copies that wait for newer metadata.
     stalled: Vec<LogCopy>,
     deleted: BTreeSet<TopicId>,
@@ -110,7 +111,7 @@ impl RecordCopier<'_> {
                         .try_for_each(|what| output.writer.change(Change { partition, what }))?;
                     output.flush().await?;
                 }
-                (copy, Err(reason)) => self.stall(copy, reason)?,
+                (copy, Err(error)) => self.stall(copy, &error)?,
             }
         }
     }
@@ -126,7 +127,7 @@ impl RecordCopier<'_> {
         };
         let address = |node: &_| Some(self.metadata.node(*node)?.address.clone());
         let Some(leader) = partition.leader.as_ref().and_then(address) else {
-            return self.stall(copy, "the partition has no leader".to_owned());
+            return self.stall(copy, &CopyError::NoLeader);
         };
         let followers = partition
             .in_sync
@@ -153,12 +154,12 @@ impl RecordCopier<'_> {
     }
 
     /// Retries a copy with newer metadata, or gives it up after the client's timeout.
-    fn stall(&mut self, mut copy: LogCopy, reason: String) -> Result<(), BackupError> {
+    fn stall(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
         if copy.failing_since.get_or_insert_with(Instant::now).elapsed() < self.client.patience() {
             self.stalled.push(copy);
             return Ok(());
         }
-        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next(), reason);
+        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next(), error.to_string());
         self.note_damage(copy)?;
         self.on_gap.note(&mut self.gaps, gap)
     }

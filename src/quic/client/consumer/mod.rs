@@ -122,9 +122,11 @@ impl From<Unanswered> for ConsumeFailure {
 ///     let mut consumer = Consumer::new(partitions, "orders", 0, StartAt::Earliest);
 ///     loop {
 ///         match consumer.next().await {
-///             Ok(records) => records
-///                 .iter()
-///                 .for_each(|read| println!("{}: {:?}", read.offset, read.record.value)),
+///             Ok(records) => {
+///                 for read in records {
+///                     println!("{}: {:?}", read.offset, read.record.value);
+///                 }
+///             }
 ///             Err(ConsumeFailure::TooLate(reason)) => eprintln!("retrying: {reason}"),
 ///             Err(failure) => match consumer.skip_to_valid() {
 ///                 Some(discontinuity) => eprintln!("{discontinuity}"),

@@ -137,10 +137,11 @@ pub enum GroupEvent {
 ///             .await?;
 ///     loop {
 ///         match member.next().await {
-///             Ok(batch) => batch
-///                 .records
-///                 .iter()
-///                 .for_each(|read| println!("{:?}", read.record.value)),
+///             Ok(batch) => {
+///                 for read in &batch.records {
+///                     println!("{:?}", read.record.value);
+///                 }
+///             }
 ///             Err(failure) if failure.is_temporary() => eprintln!("{failure}"),
 ///             Err(failure) => return Err(failure),
 ///         }

@@ -80,7 +80,8 @@ impl Permissions {
         }
         // A backup may be from before an earlier recovery, so the history stays.
         self.history.insert(self.known.next(), (model, self.requested.len()));
-        (self.owners, self.claims) = Default::default();
+        self.owners = Default::default();
+        self.claims = Default::default();
     }
 
     fn model_at(&self, index: LogIndex) -> (Model, usize) {
