@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Type `put KEY VALUE` on the leader, or `get KEY` on any node. Acknowledged writes survive SIGKILL of all processes.
-//! `sleep MILLISECONDS` keeps the state machines of all nodes busy, which causes no election. Clients connect to the same
-//! port as peers, and can also use watches and locks.
+//! `sleep MILLISECONDS` keeps the state machines of all nodes busy, which causes no election. `quit` shuts a node
+//! down gracefully. Clients connect to the same port as peers, and can also use watches and locks.
 //!
 //! The example authenticates no peer and no client. A production driver must, because the node trusts the IDs that it is given.
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "a driver performs the IO")]
@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
+use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
@@ -80,20 +81,14 @@ impl Replicated for Sleeper {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the outputs of later releases")]
 fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let [id, path, address, peers @ ..] = arguments.as_slice() else {
-        return Err("usage: tcp_node ID FILE ADDRESS [PEER]...".into());
-    };
-    let id = NodeId::new(id.parse()?).ok_or("node IDs start at 1")?;
-    let peers = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?;
-    let config = Config::new(id, address.parse()?, peers);
-
+    let (config, path) = read_arguments()?;
+    let id = config.id;
     let (inbox, arrivals) = mpsc::sync_channel(QUEUE);
-    listen(TcpListener::bind(address)?, id, inbox.clone());
-    let mut storage = FileStorage::open(std::path::absolute(path)?)?;
+    listen(TcpListener::bind(config.address.as_str())?, id, inbox.clone());
+    let mut storage = FileStorage::open(path)?;
     let durable = storage.recover()?;
-    let store = start_worker(inbox.clone(), move |task: StoreTask| task.run(&mut storage));
-    let executor = start_worker(inbox.clone(), |job: NodeJob| {
+    let (store, store_thread) = start_worker(inbox.clone(), move |task: StoreTask| task.run(&mut storage));
+    let (executor, _) = start_worker(inbox.clone(), |job: NodeJob| {
         let began = std::time::Instant::now();
         job.run_while(|| began.elapsed() < SLICE)
     });
@@ -108,7 +103,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut links = BTreeMap::new();
     let mut callers: BTreeMap<RequestId, Sender<OpaqueReply>> = BTreeMap::new();
     let mut last_request = RequestId::default();
-    loop {
+    let result = 'running: loop {
         while let Some(output) = node.poll() {
             match output {
                 NodeOutput::Send { to, message } => send(&links, &to, message),
@@ -124,7 +119,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 NodeOutput::ReadWallClock => node.handle(now(), NodeInput::wall_clock(wall_clock())),
                 // Printing can block. A production driver leaves that to another thread.
                 NodeOutput::Event(event) => println!("{event:?}"),
-                NodeOutput::Stop(result) => return Ok(result?),
+                NodeOutput::Stop(result) => break 'running result,
                 // Gossip is off, and there are no certificates for a policy to revoke.
                 _ => {}
             }
@@ -142,21 +137,36 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
         node.handle_timeout(now());
-    }
+    };
+    store.send(node.finish())?;
+    drop((store, arrivals, callers));
+    _ = store_thread.join();
+    Ok(result?)
+}
+
+/// Returns the configuration of the node, and the path of its file.
+fn read_arguments() -> Result<(Config, PathBuf), Box<dyn Error>> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let [id, path, address, peers @ ..] = arguments.as_slice() else {
+        return Err("usage: tcp_node ID FILE ADDRESS [PEER]...".into());
+    };
+    let id = NodeId::new(id.parse()?).ok_or("node IDs start at 1")?;
+    let peers = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?;
+    Ok((Config::new(id, address.parse()?, peers), std::path::absolute(path)?))
 }
 
 /// Starts a thread that runs one task after the other, and passes each result to the node.
 fn start_worker<T: Send + 'static>(
     inbox: Inbox,
     mut run: impl FnMut(T) -> NodeInput + Send + 'static,
-) -> Sender<T> {
+) -> (Sender<T>, JoinHandle<()>) {
     let (worker, tasks) = mpsc::channel();
-    thread::spawn(move || {
+    let thread = thread::spawn(move || {
         for task in tasks {
             _ = inbox.send(Arrival::Input(run(task)));
         }
     });
-    worker
+    (worker, thread)
 }
 
 fn wall_clock() -> WallSeconds {
@@ -174,10 +184,14 @@ fn ask(inbox: &Inbox, request: OpaqueRequest) -> io::Result<OpaqueReply> {
 fn read_commands(inbox: Inbox) {
     thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
+            if line == "quit" {
+                _ = inbox.send(Arrival::Input(NodeInput::leave()));
+                continue;
+            }
             match parse(&line).map(|request| ask(&inbox, request.into())) {
                 Some(Ok(reply)) => println!("{}", describe(reply.into())),
                 Some(Err(_)) => return,
-                None => eprintln!("expected `put KEY VALUE`, `get KEY` or `sleep MILLISECONDS`"),
+                None => eprintln!("expected `put KEY VALUE`, `get KEY`, `sleep MILLISECONDS` or `quit`"),
             }
         }
     });

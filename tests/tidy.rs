@@ -177,8 +177,8 @@ struct Imports {
     /// Path from which each module re-exports a name.
     names: BTreeMap<(Module, String), Module>,
     paths: Vec<(Module, Module)>,
-    /// The re-exports that are not among `paths`.
-    exports: Vec<(Module, Module)>,
+    /// The re-exports that are not among `paths`, and the paths that begin with the name of a child module.
+    indirect: Vec<(Module, Module)>,
 }
 
 fn words(path: &str) -> Module {
@@ -206,7 +206,7 @@ fn leaves(tree: &str) -> Vec<Module> {
     parts.iter().filter(|part| !part.trim().is_empty()).flat_map(|part| leaves(part)).map(whole).collect()
 }
 
-/// Returns the path from the root of the crate.
+/// Returns the path from the root of the crate, or `None` for a child module or another crate.
 fn from_root(module: &[String], path: &[String]) -> Option<Module> {
     let ups = path.iter().take_while(|word| *word == "super").count();
     match path.first()?.as_str() {
@@ -216,8 +216,7 @@ fn from_root(module: &[String], path: &[String]) -> Option<Module> {
         "crate" => Some(path[1..].to_vec()),
         "self" => Some([module, &path[1..]].concat()),
         "super" => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
-        // A child module, or else another crate or a type.
-        _ => Some([module, path].concat()),
+        _ => None,
     }
 }
 
@@ -252,18 +251,21 @@ impl Imports {
             let is_foreign = module.first().is_some_and(|part| path.first() != Some(part));
             let is_import =
                 exported.is_none() || is_foreign && !FACADES.contains(&module.join("::").as_str());
-            let list = if is_import { &mut self.paths } else { &mut self.exports };
+            let list = if is_import { &mut self.paths } else { &mut self.indirect };
             list.push((module.clone(), path));
         }
         let paths = code.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
-        let paths =
-            paths.filter(|path| path.contains("::")).filter_map(|path| from_root(module, &words(path)));
-        self.paths.extend(paths.map(|path| (module.clone(), path)));
+        for path in paths.filter(|path| path.contains("::")).map(words) {
+            match from_root(module, &path) {
+                Some(path) => self.paths.push((module.clone(), path)),
+                None => self.indirect.push((module.clone(), [module.clone(), path].concat())),
+            }
+        }
     }
 
-    /// Counts each re-export as an import, except those of the crate's root, where only macros are defined.
-    fn with_exports(mut self) -> Imports {
-        self.paths.extend(self.exports.drain(..).filter(|(module, _)| !module.is_empty()));
+    /// Counts the indirect paths as imports, except those of the crate's root, where only macros are defined.
+    fn with_indirect(mut self) -> Imports {
+        self.paths.extend(self.indirect.drain(..).filter(|(module, _)| !module.is_empty()));
         self
     }
 
@@ -315,7 +317,7 @@ fn imports_follow_the_layering() {
 #[test]
 fn modules_have_no_import_cycles() {
     assert_no_cycle(Imports::read("src").arrows());
-    assert_no_cycle(Imports::read("sim/src").with_exports().arrows());
+    assert_no_cycle(Imports::read("sim/src").with_indirect().arrows());
 }
 
 fn assert_no_cycle(mut arrows: BTreeMap<Module, BTreeSet<Module>>) {

@@ -1,5 +1,7 @@
 //! Tests for reading the configuration file, and for its error messages.
 
+use std::io::Write as _;
+
 use super::*;
 use crate::quic::{MemoryBudget, NodeSettings, RaftConfig};
 
@@ -392,11 +394,11 @@ fn key_in_place_of_a_path_or_a_name_is_never_quoted() {
 
 /// Returns the settings of a node whose file has the required keys, and these.
 fn node_settings(more: &str) -> NodeSettings {
-    let folder = tempfile::tempdir().unwrap();
+    let mut file = tempfile::NamedTempFile::new().unwrap();
     let required = "cluster:\n  node_id: 1\n  bind_address: 127.0.0.1:9094\n  data_dir: data\n  tls: {ca: a, cert: b, key: c}\n";
-    std::fs::write(folder.path().join("node.yaml"), [required, more].concat()).unwrap();
+    write!(file, "{required}{more}").unwrap();
     let (of_code, _) = RaftConfig::default().into_settings(None).unwrap();
-    NodeFile::read(&folder.path().join("node.yaml")).unwrap().node_settings(of_code.credentials, false)
+    NodeFile::read(file.path()).unwrap().node_settings(of_code.credentials, false)
 }
 
 /// A file has a smaller budget and a flight recorder, which both were released.

@@ -268,6 +268,8 @@ pub struct Driver<S, C, T, D, O> {
     /// Queue that is read before the inbox. It is closed if inputs have none of their own.
     inputs: mpsc::Receiver<Inbound>,
     clock: C,
+    /// Time that the observer gets with an output: that of the drain, or of an input during it.
+    observed_at: Instant,
     callers: BTreeMap<RequestId, ReplyTo>,
     last_request: RequestId,
     /// Background jobs of the node that are running.
@@ -303,6 +305,7 @@ where
             observer,
             inbox,
             inputs: mpsc::channel(1).1,
+            observed_at: clock.now(),
             clock,
             callers: BTreeMap::new(),
             last_request: RequestId::default(),
@@ -409,6 +412,7 @@ where
     /// Passes an input to the node. Transports, disks and observers all know it as an [`Input`].
     fn handle(&mut self, input: Input) -> Result<(), DriverError> {
         let now = self.clock.now();
+        self.observed_at = now;
         self.observer.input(now, &input);
         self.demand.note(&input, || self.node.indexes());
         let node = &mut self.node;
@@ -426,11 +430,11 @@ where
 
     /// Performs all outputs of the node. Breaks when its graceful shutdown has ended.
     fn drain(&mut self) -> Result<ControlFlow<()>, DriverError> {
-        let now = self.clock.now();
+        self.observed_at = self.clock.now();
         let mut undelivered = BTreeSet::new();
         loop {
-            let Driver { node, observer, .. } = self;
-            let output = catch_panic(|| node.poll_observed(|output| observer.output(now, output)))?;
+            let Driver { node, observer, observed_at, .. } = self;
+            let output = catch_panic(|| node.poll_observed(|output| observer.output(*observed_at, output)))?;
             match output {
                 None => return Ok(ControlFlow::Continue(())),
                 Some(NodeOutput::Send { to, message }) => undelivered.extend(self.send(to, message.into())),
@@ -490,6 +494,7 @@ where
                 let result = self.disk.upkeep(task);
                 self.jobs.push(Box::pin(async move { Input::upkeep_done(own, result.await) }));
             }
+            StoreOperation::Tidy | StoreOperation::Finish => unreachable!("a disk does both by itself"),
             StoreOperation::CheckRoom => {
                 if self.disk.regains_room() {
                     self.handle(self.node.room_is_back())?;

@@ -106,13 +106,16 @@ pub use self::api::{
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
     WriteBatch,
 };
-pub use self::interface::io::{NodeInput, NodeOutput};
+pub use self::interface::input::NodeInput;
 pub use self::interface::job::NodeJob;
 pub use self::interface::machine::NodeMachine;
 pub use self::interface::memory::MemoryStorage;
 pub use self::interface::opaque::{OpaqueMessage, OpaqueReply, OpaqueRequest};
+pub use self::interface::output::NodeOutput;
 pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
 pub use self::interface::store_task::{StoreOperation, StoreTask};
+#[cfg(feature = "driver-core")]
+pub(crate) use self::interface::tidying::IDLE_TIME;
 pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
@@ -143,7 +146,7 @@ pub type Survivor = ForcedRecovery;
 ///
 /// - It dials the configured [`peers`](Config::peers), and passes [`Input::WallClock`] at startup and every few seconds.
 /// - It performs the operations of the store. It passes [`Input::Written`] only for the batch in flight, once that is durable.
-///   The node panics at any other ID.
+///   The node panics at any other ID. It also lets an idle store [tidy](Storage::tidy), and uses no store that has failed.
 /// - After each drain, it calls [`poll_job`](Node::poll_job) and [`poll_upkeep`](Node::poll_upkeep), and stops if the node
 ///   has [`halted`](Node::halted).
 /// - It calls [`offload`](Node::offload). Otherwise the node calls its state machine inside `handle` and `poll`.
@@ -271,10 +274,10 @@ impl<S: StateMachine> Node<S> {
         self.cx.access.read(&recovered.entries);
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
-        if self.cx.is_offloaded {
-            if let Some(raft) = &mut self.cx.raft {
-                raft.let_caller_read();
-            }
+        if self.cx.is_offloaded
+            && let Some(raft) = &mut self.cx.raft
+        {
+            raft.let_caller_read();
         }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
@@ -388,7 +391,7 @@ impl<S: StateMachine> Node<S> {
         if self.halted.is_some() {
             return None;
         }
-        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more() {
+        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more() || self.may_repeat_query() {
             return Some(self.cx.now);
         }
         let raft = self.cx.raft.as_ref().and_then(Raft::deadline);

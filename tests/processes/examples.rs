@@ -136,6 +136,17 @@ fn tcp_node_serves_a_watch_a_lock_and_a_slow_state_machine_without_an_election()
 }
 
 #[test]
+fn tcp_node_shuts_down_gracefully() {
+    let mut nodes = Processes::new("tcp_node");
+    nodes.start_nodes();
+    nodes.request("put tea green", "committed");
+    let mut leader = nodes.running.remove(&nodes.leader.take().unwrap()).unwrap();
+    writeln!(leader.stdin.as_ref().unwrap(), "quit").unwrap();
+    assert!(leader.wait().unwrap().success());
+    assert_eq!(nodes.request("get tea", "value"), "value: green");
+}
+
+#[test]
 fn own_loop_of_the_last_release_still_works() {
     let example = Path::new(BINARY).with_file_name("examples/released_own_loop");
     let output = Command::new(example).output().expect("it is built");

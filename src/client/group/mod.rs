@@ -8,7 +8,7 @@
 //! # The idea
 //!
 //! All state is in the [key-value store](keys), so nodes know nothing about groups. Each member has an ephemeral key
-//! that lists its partitions. All members watch these keys, and each computes its own [share]. There is no coordinator,
+//! that lists its partitions. All members watch these keys, and each computes its own [share](share()). There is no coordinator,
 //! and rebalancing is incremental, as in KIP-429.
 //!
 //! ```text

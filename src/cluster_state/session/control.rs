@@ -58,7 +58,7 @@ impl ControlEntry {
         codec::encode(&Record::Control(time, self)).into()
     }
 
-    /// Returns the control entry in an entry, if there is one.
+    /// Decodes the bytes of a log entry, if it is a control entry.
     pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
         // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
         if entry.first() != Some(&KIND) {
@@ -76,7 +76,7 @@ impl ControlEntry {
     }
 }
 
-/// First byte of an entry with a control entry.
+/// First byte of a control entry.
 const KIND: u8 = 6;
 
 #[cfg(test)]

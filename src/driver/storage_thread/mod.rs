@@ -20,15 +20,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::runtime;
 use crate::base::id::{ReadId, WriteId};
 use crate::base::primitives::{lock, unpoisoned};
-use crate::node::WriteBatch;
+use crate::node::{IDLE_TIME, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 use crate::storage::{Storage, StorageError};
 
-/// Idle time after which a storage thread starts maintenance, in small steps.
-const IDLE_TIME: Duration = Duration::from_millis(20);
 /// Maximum duration of a write for which a node should wait. Beside a longer one, two wake-ups do not matter.
 const FAST_WRITE: Duration = Duration::from_millis(2);
 /// Number of consecutive longer writes after which a disk counts as slow.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
 use super::loan::{Lend, ReturnSlot, lend};
-use super::task::{self, Results, Task};
+use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
@@ -113,14 +113,14 @@ impl<S: StateMachine> Host<S> {
     }
 
     /// Moves the state machine into the work that carries out a task.
-    pub(in crate::node) fn lend(&mut self, task: Task) -> Option<Work> {
+    pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
         let (lend, machine) = (self.lend?, self.machine.take()?);
         self.is_taken = true;
         Some(lend(machine, Arc::clone(&self.return_slot), task))
     }
 
     /// Carries out a task on this thread. Returns the number of its entries or read-only calls that are done.
-    pub(in crate::node) fn run(&mut self, task: Task, continues: &mut dyn FnMut() -> bool) -> usize {
+    pub(in crate::node) fn run(&mut self, task: ExecutorTask, continues: &mut dyn FnMut() -> bool) -> usize {
         let mut results = Results::default();
         let count = task.run(self.get_mut(), &mut results, continues);
         self.results = results;

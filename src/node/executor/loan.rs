@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Condvar, Mutex};
 
-use super::task::{Results, Task};
+use super::task::{ExecutorTask, Results};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::{lock, unpoisoned};
 use crate::node::context::work::Work;
@@ -53,13 +53,13 @@ impl<S> Drop for Loan<S> {
 }
 
 /// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
-pub(super) type Lend<S> = fn(S, Arc<ReturnSlot<S>>, Task) -> Work;
+pub(super) type Lend<S> = fn(S, Arc<ReturnSlot<S>>, ExecutorTask) -> Work;
 
 /// Returns the work that carries out a task with a state machine.
 pub(super) fn lend<S: StateMachine + Send + 'static>(
     machine: S,
     return_slot: Arc<ReturnSlot<S>>,
-    task: Task,
+    task: ExecutorTask,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
     Work::with_state_machine(JobResult::Executed { count: 1 }, move |continues| {

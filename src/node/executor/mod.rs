@@ -83,7 +83,7 @@ impl ReadOnlyCall {
 /// A read-only call, with its caller and the time at which it was queued.
 pub(super) type Queued = (Instant, RequestId, ReadOnlyCall);
 
-/// The kind of a [`Task`](task::Task). Its data is gathered when it begins.
+/// The kind of an [`ExecutorTask`](task::ExecutorTask). Its data is gathered when it begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum TaskKind {
     /// Apply the next committed entries.

@@ -17,7 +17,7 @@ use crate::raft::Entry;
 const CALLS_MAX: usize = 2048;
 
 /// Calls of the state machine, with their arguments.
-pub(in crate::node) enum Task {
+pub(in crate::node) enum ExecutorTask {
     /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
     Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
     /// Answers read-only calls, until the answers have `bytes_max` bytes.
@@ -57,7 +57,7 @@ impl Results {
     }
 }
 
-impl Task {
+impl ExecutorTask {
     /// Carries the task out. It asks `continues` before each entry or read-only call but the first, and returns their number.
     pub(in crate::node) fn run(
         self,
@@ -66,27 +66,29 @@ impl Task {
         continues: &mut dyn FnMut() -> bool,
     ) -> usize {
         match self {
-            Task::Apply { dry_run, entries, watched } => {
+            ExecutorTask::Apply { dry_run, entries, watched } => {
                 let count = apply(machine, dry_run, &entries, &mut results.changed, continues);
                 if results.changed.back().is_some_and(Result::is_ok) {
                     results.progress = Some(calls::progress(machine, watched));
                 }
                 return count;
             }
-            Task::ReadOnly { read_only_calls, context, services, bytes_max } => {
+            ExecutorTask::ReadOnly { read_only_calls, context, services, bytes_max } => {
                 let mut bytes = 0;
                 return each_while(&read_only_calls, continues, |call| {
                     bytes += call_read_only(machine, call, context, services, results);
                     bytes < bytes_max
                 });
             }
-            Task::HashState(hash_options) => results.hashed = Some(calls::hash_state(machine, hash_options)),
-            Task::Freeze => results.copy = Some(calls::freeze(machine)),
-            Task::Audit => {
+            ExecutorTask::HashState(hash_options) => {
+                results.hashed = Some(calls::hash_state(machine, hash_options))
+            }
+            ExecutorTask::Freeze => results.copy = Some(calls::freeze(machine)),
+            ExecutorTask::Audit => {
                 results.copy = Some(calls::freeze(machine));
                 results.rows = machine.stored().map(|stored| stored.handle().row_hasher());
             }
-            Task::Restore(snapshot) => {
+            ExecutorTask::Restore(snapshot) => {
                 let restored = results.restored.insert(restore(machine, &snapshot, false));
                 results.progress = restored.is_ok().then(|| calls::progress(machine, None));
             }

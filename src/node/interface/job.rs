@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::io::NodeInput;
+use super::input::NodeInput;
 use crate::application::state_machine::{Frozen, catch_panic};
 use crate::base::id::NodeId;
 use crate::node::context::work::Work;
@@ -36,7 +36,7 @@ impl NodeJob {
     pub fn run_while(self, mut continues: impl FnMut() -> bool) -> NodeInput {
         match self.0 {
             Kind::Snapshot(frozen) => match catch_panic(|| frozen.write()) {
-                Ok(state) => NodeInput(Incoming::JobDone(JobResult::SnapshotBuilt(state))),
+                Ok(state) => NodeInput::of(Incoming::JobDone(JobResult::SnapshotBuilt(state))),
                 Err(panic) => {
                     let reason = format!("a panic while building a snapshot: {panic}");
                     NodeInput::local(LocalInput::Store(StoreResult::SnapshotFailed { reason }))
@@ -44,7 +44,7 @@ impl NodeJob {
             },
             Kind::Background(work) => {
                 let failed = work.failed();
-                NodeInput(Incoming::JobDone(catch_panic(|| work.run(&mut continues)).unwrap_or(failed)))
+                NodeInput::of(Incoming::JobDone(catch_panic(|| work.run(&mut continues)).unwrap_or(failed)))
             }
         }
     }

@@ -3,25 +3,29 @@
 //! Each input or timeout begins a *drain*, whose outputs come in this order:
 //!
 //! ```text
-//!   dials, wall clock, free space ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
+//!   dials, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
 //! ```
 //!
 //! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
-//! a flight recording could not replay. The state machine leaves only after `Settled`, so that an observer can look at it.
+//! a flight recording could not replay. The state machine's next job begins only after `Settled`, so that an observer can
+//! look at it between two jobs.
 
 use core::ops::Deref;
 use core::time::Duration;
+use std::sync::Arc;
 
-use super::io::{NodeInput, NodeOutput};
+use super::input::{Content, NodeInput};
 use super::job::{Kind, NodeJob};
-use super::store_task::{StoreOperation, StoreTask};
+use super::output::NodeOutput;
+use super::store_task::{Failure, StoreOperation, StoreTask};
+use super::tidying::Tidying;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::node::context::work::Work;
-use crate::node::protocol::{Incoming, LocalInput};
+use crate::node::protocol::{Incoming, LocalInput, StoreResult};
 use crate::node::{Config, Durable, Node, Output, StartError};
 
 /// Interval at which the node asks for the wall-clock time.
@@ -49,7 +53,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 ///
 /// Messages, requests, jobs and tasks of the store are opaque, so the loop stays correct when a release adds a feature.
 /// [The guide](crate::guide::driving) lists the duties of a driver. The read-only methods of [`Node`], such as
-/// [`status`](Node::status), are available through `Deref`.
+/// [`status`](Node::status), are available through `Deref`. Of these, [`state_machine`](Node::state_machine) blocks while a
+/// job has the state machine, so read the state with a query instead.
 ///
 /// # Examples
 ///
@@ -106,6 +111,9 @@ struct Duties {
     policy: Option<u64>,
     reads_wall_clock_at: Instant,
     checks_room_at: Instant,
+    /// `None` if the driver schedules the maintenance of its store itself.
+    tidying: Option<Tidying>,
+    store_failure: Failure,
     /// Start of the graceful shutdown for which there was no `Stop` yet.
     leaves_since: Option<Instant>,
     is_halt_reported: bool,
@@ -158,6 +166,8 @@ impl<S: StateMachine> NodeMachine<S> {
             policy: None,
             reads_wall_clock_at: node.cx.now,
             checks_room_at: node.cx.now,
+            tidying: Some(Tidying::default()),
+            store_failure: Failure::default(),
             leaves_since: None,
             is_halt_reported: false,
         };
@@ -167,10 +177,25 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Wraps a node whose transport dials the configured peers by itself, and has the policy already.
     #[cfg(feature = "driver-core")]
     pub(crate) fn connected(node: Node<S>) -> NodeMachine<S> {
-        let mut machine = NodeMachine::new(node);
+        let mut machine = NodeMachine::new(node).without_tidying();
         machine.duties.undialed.clear();
         machine.duties.policy = Some(machine.policy().0);
         machine
+    }
+
+    /// Leaves the maintenance of the store to a disk that schedules it itself.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn without_tidying(mut self) -> NodeMachine<S> {
+        self.duties.tidying = None;
+        self
+    }
+
+    /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.
+    ///
+    /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it.
+    pub fn finish(mut self) -> StoreTask {
+        self.task(StoreOperation::Finish)
     }
 
     /// Returns the ID of the node.
@@ -226,6 +251,9 @@ impl<S: StateMachine> NodeMachine<S> {
         if let Some(peer) = self.duties.undialed.pop() {
             return Some(NodeOutput::Dial(peer));
         }
+        if self.node.halted().is_some() {
+            return None;
+        }
         let now = self.node.cx.now;
         if self.duties.reads_wall_clock_at <= now {
             self.duties.reads_wall_clock_at = now + WALL_CLOCK_INTERVAL;
@@ -233,16 +261,44 @@ impl<S: StateMachine> NodeMachine<S> {
         }
         if self.checks_room_at().is_some_and(|due| due <= now) {
             self.duties.checks_room_at = now + ROOM_INTERVAL;
-            return Some(store(StoreOperation::CheckRoom));
+            return Some(self.store(StoreOperation::CheckRoom));
+        }
+        if self.tidies_at().is_some_and(|due| due <= now) {
+            return Some(self.store(StoreOperation::Tidy));
         }
         None
     }
 
+    fn store(&mut self, operation: StoreOperation) -> NodeOutput {
+        NodeOutput::Store(self.task(operation))
+    }
+
+    fn task(&mut self, operation: StoreOperation) -> StoreTask {
+        if let Some(tidying) = &mut self.duties.tidying {
+            tidying.note_begun();
+        }
+        StoreTask { operation, failure: Arc::clone(&self.duties.store_failure) }
+    }
+
+    /// Updates the schedule of the store's maintenance, if an input is the result of a task.
+    fn note_store_result(&mut self, now: Instant, input: &Content) {
+        let Some(tidying) = &mut self.duties.tidying else { return };
+        match input {
+            Content::Tidied { has_more } => tidying.set_tidy(!has_more),
+            Content::ForNode(Incoming::Local(LocalInput::Store(
+                StoreResult::Written(_) | StoreResult::Upkeep(_),
+            ))) => tidying.set_tidy(false),
+            Content::ForNode(Incoming::Local(LocalInput::Store(_))) | Content::NoResult => {}
+            Content::ForNode(_) => return,
+        }
+        tidying.note_ended(now);
+    }
+
     fn translate(&mut self, output: Output) -> Option<NodeOutput> {
         Some(match output {
-            Output::Write(batch) => store(StoreOperation::Write(batch)),
-            Output::Read { id, read } => store(StoreOperation::Read { id, read }),
-            Output::SaveSnapshot(snapshot) => store(StoreOperation::Save(snapshot)),
+            Output::Write(batch) => self.store(StoreOperation::Write(batch)),
+            Output::Read { id, read } => self.store(StoreOperation::Read { id, read }),
+            Output::SaveSnapshot(snapshot) => self.store(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => NodeOutput::Job(NodeJob(Kind::Snapshot(self.node.take_job()?))),
             Output::Send { to, message } => NodeOutput::Send { to, message: message.into() },
             Output::Dial(name) => NodeOutput::Dial(name),
@@ -261,7 +317,7 @@ impl<S: StateMachine> NodeMachine<S> {
         if let Some(work) = self.node.take_work() {
             return Some(background(work));
         }
-        self.node.poll_upkeep().map(|task| store(StoreOperation::Upkeep(task)))
+        self.node.poll_upkeep().map(|task| self.store(StoreOperation::Upkeep(task)))
     }
 
     fn poll_stop(&mut self) -> Option<NodeOutput> {
@@ -274,6 +330,10 @@ impl<S: StateMachine> NodeMachine<S> {
         }
         self.duties.leaves_since = None;
         Some(NodeOutput::Stop(Ok(())))
+    }
+
+    fn tidies_at(&self) -> Option<Instant> {
+        self.duties.tidying.as_ref()?.deadline()
     }
 
     fn checks_room_at(&self) -> Option<Instant> {
@@ -293,11 +353,13 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     type Output = NodeOutput;
 
     fn handle(&mut self, now: Instant, input: NodeInput) {
+        self.note_store_result(now, &input.0);
+        let Content::ForNode(incoming) = input.0 else { return };
         self.duties.phase = Phase::Readings;
-        if matches!(input.0, Incoming::Local(LocalInput::Leave)) {
+        if matches!(incoming, Incoming::Local(LocalInput::Leave)) {
             self.duties.leaves_since.get_or_insert(now);
         }
-        self.node.step(now, input.0);
+        self.node.step(now, incoming);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -316,7 +378,7 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
         if self.node.halted().is_some() {
             return None;
         }
-        let others = [self.node.next_deadline(), self.checks_room_at(), self.leaves_at()];
+        let others = [self.node.next_deadline(), self.checks_room_at(), self.tidies_at(), self.leaves_at()];
         Some(others.into_iter().flatten().fold(self.duties.reads_wall_clock_at, Instant::min))
     }
 }
@@ -327,10 +389,6 @@ impl<S> Deref for NodeMachine<S> {
     fn deref(&self) -> &Node<S> {
         &self.node
     }
-}
-
-fn store(operation: StoreOperation) -> NodeOutput {
-    NodeOutput::Store(StoreTask(operation))
 }
 
 fn background(work: Work) -> NodeOutput {

@@ -3,20 +3,23 @@
 //! | Module | Content |
 //! |---|---|
 //! | `machine` | [`NodeMachine`](super::NodeMachine), whose one `poll` yields everything that a driver must do |
-//! | `io`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
+//! | `input`, `output`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
 //! | `storage`, `memory` | The trait of the store that runs its tasks, and a store without a disk |
+//! | `tidying` | The schedule of the store's maintenance |
 //! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
 //! | `inspect` | The read-only methods, which both have |
 
+pub(super) mod input;
 mod inspect;
-pub(super) mod io;
 pub(super) mod job;
 pub(super) mod machine;
 pub(super) mod memory;
 pub(super) mod opaque;
+pub(super) mod output;
 mod released;
 pub(super) mod storage;
 pub(super) mod store_task;
+pub(super) mod tidying;
 
 #[cfg(test)]
 mod tests;

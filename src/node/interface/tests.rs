@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::application::access::{Change, Principal, Sender};
-use crate::application::kv::KeyValue;
+use crate::application::kv::{Command, KeyValue};
 use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::id::RequestId;
 use crate::base::machine::Machine;
@@ -28,7 +28,7 @@ use crate::{Replicated, Typed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A store whose disk can be full, and whose upkeep can fail.
+/// A store that counts its calls, and has these faults.
 #[derive(Default)]
 struct Store {
     memory: MemoryStorage,
@@ -36,6 +36,13 @@ struct Store {
     room_checks: usize,
     fails_upkeep: bool,
     upkeeps: usize,
+    /// Steps of maintenance that are left to do, and the number of calls.
+    untidy: usize,
+    tidies: usize,
+    fails_to_tidy: bool,
+    panics: bool,
+    writes: usize,
+    is_finished: bool,
 }
 
 impl Storage for Store {
@@ -46,6 +53,8 @@ impl Storage for Store {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        assert!(!self.panics, "out of bounds");
+        self.writes += 1;
         self.memory.write(batch)
     }
 
@@ -54,24 +63,40 @@ impl Storage for Store {
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.memory.save(snapshot)
+        if self.is_full { Err(broken()) } else { self.memory.save(snapshot) }
     }
 
     fn upkeep(&mut self, _task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         self.upkeeps += 1;
         if self.fails_upkeep {
-            return Err(StorageError::Failed {
-                place: "the disk".to_owned(),
-                reason: "it is broken".to_owned(),
-            });
+            return Err(broken());
         }
         Ok(UpkeepResult::Declined)
+    }
+
+    fn tidy(&mut self) -> Result<bool, StorageError> {
+        self.tidies += 1;
+        self.untidy = self.untidy.saturating_sub(1);
+        if self.fails_to_tidy { Err(broken()) } else { Ok(self.untidy > 0) }
+    }
+
+    fn finish(&mut self) -> Result<(), StorageError> {
+        self.is_finished = true;
+        Ok(())
     }
 
     fn regains_room(&mut self) -> bool {
         self.room_checks += 1;
         !self.is_full
     }
+}
+
+fn broken() -> StorageError {
+    StorageError::Failed { place: "the disk".to_owned(), reason: "it is broken".to_owned() }
+}
+
+fn put() -> Request {
+    Request::Propose(Proposal::Command(Command::Put { key: "tea".into(), value: "green".into() }.encode()))
 }
 
 /// The smallest driver. It keeps the outputs that it does not perform.
@@ -136,9 +161,9 @@ impl<S: StateMachine + Default + Send + 'static> Driven<S> {
         let request = OpaqueRequest::decode(&OpaqueRequest::from(request).encode()).unwrap();
         self.input(NodeInput::request(RequestId::new(id), from, request));
         self.pass(SECOND / 10);
-        self.outputs.iter().find_map(|output| match output {
-            NodeOutput::Reply { id: found, reply } if found.value() == id => Some(reply.clone().into()),
-            _ => None,
+        self.outputs.iter().find_map(|output| {
+            let NodeOutput::Reply { id: found, reply } = output else { return None };
+            (found.value() == id).then(|| reply.clone().into())
         })
     }
 
@@ -224,6 +249,56 @@ fn scrub_is_a_task_of_the_store_and_a_failed_one_halts_the_node() {
     assert_eq!(driven.node.deadline(), None);
     assert_eq!(driven.ask(1, Caller::Client, Request::Members), Some(Reply::Rejected(Rejection::Halted)));
     assert_eq!(driven.stops().len(), 1);
+}
+
+#[test]
+fn store_is_tidied_only_while_it_is_idle_and_until_it_is_done() {
+    let mut driven = Driven::<KeyValue>::leading();
+    driven.store.tidies = 0;
+    driven.store.untidy = 3;
+    for id in 1..=10 {
+        driven.input(NodeInput::request(RequestId::new(id), Caller::Client, put().into()));
+        driven.pass(SECOND / 100);
+    }
+    assert_eq!(driven.store.tidies, 0);
+    driven.pass(SECOND);
+    let tidies = driven.store.tidies;
+    driven.pass(SECOND);
+    assert_eq!((driven.store.untidy, driven.store.tidies), (0, tidies));
+    drop(driven.node.finish().run(&mut driven.store));
+    assert!(driven.store.is_finished);
+}
+
+#[test]
+fn failed_maintenance_halts_the_node_and_no_queued_task_uses_the_store() {
+    let mut driven = Driven::<KeyValue>::leading();
+    driven.input(NodeInput::request(RequestId::new(1), Caller::Client, put().into()));
+    driven.store.fails_to_tidy = true;
+    let (now, writes) = (driven.now + SECOND / 10, driven.store.writes);
+    let mut tasks = Vec::new();
+    driven.node.handle_timeout(now);
+    driven.node.handle(now, NodeInput::request(RequestId::new(2), Caller::Client, put().into()));
+    while let Some(output) = driven.node.poll() {
+        if let NodeOutput::Store(task) = output {
+            tasks.push(task);
+        }
+    }
+    assert_eq!(tasks.len(), 2, "maintenance, and a write behind it");
+    driven.now = now;
+    for result in tasks.into_iter().map(|task| task.run(&mut driven.store)).collect::<Vec<_>>() {
+        driven.input(result);
+    }
+    assert!(matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]));
+    drop(driven.node.finish().run(&mut driven.store));
+    assert_eq!((driven.store.writes, driven.store.is_finished), (writes, false));
+}
+
+#[test]
+fn panic_of_the_store_halts_the_node() {
+    let mut driven = Driven::<KeyValue>::leading();
+    driven.store.panics = true;
+    assert_eq!(driven.ask(1, Caller::Client, put()), Some(Reply::Unknown));
+    assert!(matches!(driven.stops()[..], [Err(halt)] if halt.to_string().contains("out of bounds")));
 }
 
 #[test]

@@ -83,13 +83,12 @@ pub(crate) enum StoreResult {
         reason: String,
     },
     Upkeep(UpkeepResult),
-    /// A write of a repair has failed.
-    UpkeepFailed {
+    /// The store has failed outside of a batch, and takes no further one.
+    Failed {
         reason: String,
     },
     /// The disk, which was full, has room again.
     RoomIsBack,
-    StillFull,
 }
 
 /// The part that waits for a read of records, with its own number for that read.

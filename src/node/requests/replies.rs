@@ -148,18 +148,22 @@ impl Replies {
         Some(reply)
     }
 
-    /// Checks that another request may wait, beside those that wait elsewhere.
+    /// Returns the size of the queue, without the status requests.
+    pub(in crate::node) fn backlog(&self) -> Backlog {
+        Backlog { requests: self.asked.len(), bytes: self.asked_bytes }
+    }
+
+    /// Checks that another request may be pending, beside all of these.
     pub(in crate::node) fn has_room(
         &self,
         question: &ReadRequest,
-        elsewhere: Backlog,
+        pending: Backlog,
         limits: &Limits,
     ) -> bool {
         if matches!(question, ReadRequest::Status) {
             return self.urgent.len() < STATUS_MAX;
         }
-        elsewhere.requests + self.asked.len() < limits.reads_max
-            && elsewhere.bytes + self.asked_bytes + question.length() <= limits.reads_bytes_max
+        pending.requests < limits.reads_max && pending.bytes + question.length() <= limits.reads_bytes_max
     }
 
     pub(in crate::node) fn take(&mut self) -> Option<(RequestId, ReadRequest)> {

@@ -1,4 +1,4 @@
-//! Gives tasks to the executor, and continues with their results.
+//! Schedules the tasks of the executor, and continues with their results.
 
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
 use crate::node::compat;
 use crate::node::context::work::Work;
-use crate::node::executor::task::Task;
+use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
@@ -88,7 +88,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Gives the executor its next task, if it is idle.
+    /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
         let has_entries = !self.cx.lacks_state && self.state.executor.note_backlog(&self.cx);
         self.answer_renewals();
@@ -157,24 +157,24 @@ impl<S: StateMachine> Node<S> {
         self.cx.raft.as_ref().map(read).unwrap_or_default()
     }
 
-    fn task(&self) -> Option<Task> {
+    fn task(&self) -> Option<ExecutorTask> {
         Some(match self.state.executor.kind()? {
-            TaskKind::Apply => Task::Apply {
+            TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: apart_from_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
                 watched: self.state.waiting_queries.watched(self.cx.applied),
             },
-            TaskKind::ReadOnly(queued) => Task::ReadOnly {
+            TaskKind::ReadOnly(queued) => ExecutorTask::ReadOnly {
                 read_only_calls: queued.iter().map(|(.., call)| call.clone()).collect(),
                 context: self.query_context(),
                 services: self.query_services(),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
-            TaskKind::HashState => Task::HashState(self.state.comparison.hash_options(&self.cx)),
-            TaskKind::Audit => Task::Audit,
-            TaskKind::Freeze => Task::Freeze,
+            TaskKind::HashState => ExecutorTask::HashState(self.state.comparison.hash_options(&self.cx)),
+            TaskKind::Audit => ExecutorTask::Audit,
+            TaskKind::Freeze => ExecutorTask::Freeze,
             TaskKind::Restore => match self.state.snapshots.task.as_ref()? {
-                SnapshotTask::Restoring(.., snapshot) => Task::Restore(snapshot.state.clone()),
+                SnapshotTask::Restoring(.., snapshot) => ExecutorTask::Restore(snapshot.state.clone()),
                 SnapshotTask::Building(..)
                 | SnapshotTask::Joining(..)
                 | SnapshotTask::Freeing

@@ -56,10 +56,7 @@ impl<S: StateMachine> Node<S> {
                     self.request_snapshot();
                 }
             }
-            StoreResult::UpkeepFailed { reason } => {
-                self.halt(Halt::WriteFailed { id: WriteId::default(), reason })
-            }
-            StoreResult::StillFull => {}
+            StoreResult::Failed { reason } => self.halt(Halt::WriteFailed { id: WriteId::default(), reason }),
             StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
         }
     }

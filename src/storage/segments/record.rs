@@ -190,8 +190,8 @@ impl Offsets<'_> {
             move |known: &&(u32, u64)| known.0.leading_zeros() == difference.leading_zeros()
         };
         while let Some((known, bits)) = self.differences.iter().find(has_same_top(difference)) {
-            difference = difference ^ known;
-            offset = offset ^ bits;
+            difference ^= known;
+            offset ^= bits;
         }
         (difference, offset)
     }

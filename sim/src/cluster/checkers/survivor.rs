@@ -1,7 +1,7 @@
 //! (Ours, survivor) The only survivor of a recovery or a restore leads every partition of which it has a replica.
 //!
 //! It must do so without operator action, because no better copy will ever appear. Its logs are checked like those of
-//! any other leader; see [`Records::continues_alone`](super::Records::goes_on_alone).
+//! any other leader; see [`Records::continues_alone`](super::Records::continues_alone).
 
 use std::collections::BTreeSet;
 

@@ -112,7 +112,7 @@ pub fn write<T: Serialize>(to: &mut impl Write, value: &T) -> Result<(), Error> 
     to.flush()
 }
 
-/// Reads a value that [`write`] has written.
+/// Reads a value that [`write()`] has written.
 pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> Result<T, Error> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;

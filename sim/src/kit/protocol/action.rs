@@ -7,7 +7,7 @@ use core::time::Duration;
 use rivven_cluster::rng::Seed;
 use serde::{Deserialize, Serialize};
 
-/// The arguments of [`Protocol::start`].
+/// The arguments of [`Protocol::start`](super::Protocol::start).
 #[derive(Clone, Copy, Debug)]
 pub struct Start<'a, R> {
     /// Number of the node, from 1.
@@ -106,7 +106,7 @@ impl Setting {
     }
 }
 
-/// A violated invariant. [`shrink`] and [`inevitable`] compare violations by `rule`, and ignore `what`.
+/// A violated invariant. [`shrink`](super::shrink) and [`inevitable`](super::inevitable) compare violations by `rule`, and ignore `what`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Violation {
     /// Name of the invariant, such as `atomicity`.

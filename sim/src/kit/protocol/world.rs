@@ -35,7 +35,7 @@ pub trait Protocol: Clone {
     /// The reply to a client request.
     type Reply: Clone + Debug;
 
-    /// Enables the `explore` command if set to `Some(explore)`, which requires the protocol to be [`Explorable`].
+    /// Enables the `explore` command if set to `Some(explore)`, which requires the protocol to be [`Explorable`](super::Explorable).
     const EXPLORE: Explorer<Self> = None;
 
     /// Creates the machine of a node, at its first start and after each crash.
@@ -53,7 +53,7 @@ pub trait Protocol: Clone {
     ///
     /// # Errors
     ///
-    /// Returns the [`Violation`] if an invariant does not hold. The run then ends.
+    /// Returns the [`Violation`](super::Violation) if an invariant does not hold. The run then ends.
     fn check(&mut self, _world: &World<Self>) -> Verdict {
         Ok(())
     }
@@ -62,7 +62,7 @@ pub trait Protocol: Clone {
     ///
     /// # Errors
     ///
-    /// Returns the [`Violation`] if an invariant does not hold.
+    /// Returns the [`Violation`](super::Violation) if an invariant does not hold.
     fn check_end(&mut self, _world: &World<Self>) -> Verdict {
         Ok(())
     }
@@ -80,7 +80,7 @@ pub trait Protocol: Clone {
         None
     }
 
-    /// Returns whether the protocol must tolerate faults of this kind, which is one of [`KINDS`].
+    /// Returns whether the protocol must tolerate faults of this kind, which is one of [`KINDS`](super::KINDS).
     ///
     /// The simulator injects only the kinds for which this returns `true`. By default, it injects all of them.
     fn survives(&self, _kind: FaultKind) -> bool {

@@ -170,7 +170,7 @@ impl Stored {
         revision_in(bytes).is_some()
     }
 
-    /// Makes a call. The node learns of an error of one without a result by asking the handle.
+    /// Makes a call. If its method cannot return an error, the node finds that through the handle.
     fn call(&self, context: &Context, kind: Kind) -> Result<Bytes, CallError> {
         self.handle.with(|engine| engine.call(Call::new(context, kind)))
     }

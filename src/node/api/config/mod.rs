@@ -202,6 +202,8 @@ pub struct Limits {
     /// Maximum number of pending reads. Further reads are rejected as busy. Must be at least 1.
     pub reads_max: usize,
     /// Maximum total size of pending queries in bytes. Further reads are rejected as busy. Must be at least 1.
+    ///
+    /// The queries that wait for a change may take as many bytes again. Further ones are answered without waiting.
     pub reads_bytes_max: usize,
     /// Number of bytes of read replies after which the node yields to other work.
     ///

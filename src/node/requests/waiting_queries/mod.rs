@@ -8,7 +8,7 @@
 //!
 //! The state machine says whether a query [waits](crate::StateMachine::waits_for), and which keys its commands have
 //! changed. The queries are indexed by their prefixes, so a write touches only those that wait for its key. A released
-//! query is authorized again, and always gets an answer.
+//! query is authorized again, and does not wait a second time. The node repeats released queries only as fast as it answers them.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,11 +22,11 @@ use crate::base::knobs::Knob;
 use crate::base::payload;
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Instant;
-use crate::node::Rejection;
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::{Limits, Rejection};
 
-/// Maximum number of queries that wait. Further ones are answered at once.
+/// Maximum number of queries that wait or are released. Further ones are answered at once.
 const WAITING_MAX: usize = 65_536;
 /// Maximum number of released queries that are repeated in one turn. A single change can release all.
 const REPEATED_PER_TURN: usize = 1000;
@@ -45,6 +45,8 @@ pub(in crate::node) struct WaitingQueries {
     lengths: BTreeMap<usize, usize>,
     /// In the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
+    /// Size of the queries in `waiting` and `released`.
+    bytes: usize,
     last_number: u64,
     repeated_in_turn: usize,
 }
@@ -61,11 +63,15 @@ struct Waiting {
 struct Prefix(#[serde(serialize_with = "payload::plain")] Bytes);
 
 impl WaitingQueries {
+    /// Returns whether another query may wait. Together, they may have as many bytes as all other pending queries.
+    pub(in crate::node) fn has_room(&self, query: &Query, limits: &Limits) -> bool {
+        self.waiting.len() + self.released.len() < WAITING_MAX
+            && self.bytes + query.bytes.len() <= limits.reads_bytes_max
+    }
+
     /// Holds a query until a key with this prefix changes.
     pub(in crate::node) fn hold(&mut self, now: Instant, id: RequestId, query: Query, prefix: Bytes) {
-        if self.waiting.len() >= WAITING_MAX {
-            return self.queue(id, query, LogIndex::default());
-        }
+        self.bytes += query.bytes.len();
         let number = self.next_number();
         *self.lengths.entry(prefix.len()).or_default() += 1;
         let prefix = Prefix(prefix);
@@ -96,19 +102,27 @@ impl WaitingQueries {
     pub(in crate::node) fn release(&mut self, numbers: &[u64], seen: LogIndex) {
         for number in numbers {
             if let Some(waiting) = self.remove(*number) {
-                self.queue(waiting.id, waiting.query, seen);
+                let place = self.next_number();
+                let Waiting { id, query, .. } = waiting;
+                self.released.insert(place, (id, Query { seen: Some(seen), ..query }));
             }
         }
     }
 
+    pub(in crate::node) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
     /// Takes the next released query, unless this turn has reached its limit.
     pub(in crate::node) fn take_released(&mut self) -> Option<(RequestId, Query)> {
-        if self.released.is_empty() || self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
+        if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
             return None;
         }
-        self.repeated_in_turn += 1;
         let first = *self.released.iter().next()?.0;
-        self.released.remove(&first)
+        let (id, query) = self.released.remove(&first)?;
+        self.repeated_in_turn += 1;
+        self.bytes -= query.bytes.len();
+        Some((id, query))
     }
 
     /// Iterates over the prefixes of a key that have the length of one for which a query waits.
@@ -128,11 +142,6 @@ impl WaitingQueries {
         Some(waiting)
     }
 
-    fn queue(&mut self, id: RequestId, query: Query, seen: LogIndex) {
-        let number = self.next_number();
-        self.released.insert(number, (id, Query { seen: Some(seen), ..query }));
-    }
-
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -140,10 +149,8 @@ impl WaitingQueries {
 }
 
 impl Part for WaitingQueries {
-    fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if !self.released.is_empty() {
-            return Some(cx.now);
-        }
+    /// The node adds the released queries, because their turn depends on other parts.
+    fn deadline(&self, _: &Context) -> Option<Instant> {
         if self.waiting.is_empty() {
             return None;
         }
@@ -163,6 +170,7 @@ impl Part for WaitingQueries {
 
     fn handle_halt(&mut self, cx: &mut Context) {
         self.release(&self.affected_by(None), cx.applied);
+        self.bytes = 0;
         for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
             cx.refuse_request(*id, Rejection::Halted);
         }

@@ -48,7 +48,11 @@ struct Watched {
 
 impl Watched {
     fn new(is_offloaded: bool) -> Watched {
-        let mut cluster = Cluster::form(vec![WithMap::new(Typed::default())]);
+        Watched::with_limits(is_offloaded, Limits::default())
+    }
+
+    fn with_limits(is_offloaded: bool, limits: Limits) -> Watched {
+        let mut cluster = Cluster::form_with(limits, vec![WithMap::new(Typed::default())]);
         let node = cluster.nodes.get_mut(&1).unwrap();
         node.hold_queries();
         if is_offloaded {
@@ -93,9 +97,9 @@ impl Watched {
         if seconds > 0 {
             self.cluster.pass(Duration::from_secs(seconds));
         }
-        let named = |(id, reply)| match reply {
-            Reply::Answer { answer, .. } => Some((self.names[&id], answer)),
-            _ => None,
+        let named = |(id, reply)| {
+            let Reply::Answer { answer, .. } = reply else { return None };
+            Some((self.names[&id], answer))
         };
         self.cluster.replies.drain(..).filter_map(named).collect()
     }
@@ -144,6 +148,33 @@ fn many_watchers_are_answered_in_batches_without_missing_a_change() {
     world.put("b");
     assert_eq!(world.changes_after(0), vec![("a", 1); 500]);
     assert!(world.part().released.is_empty() && world.part().waiting.is_empty());
+}
+
+#[test]
+fn change_answers_more_watchers_than_there_is_room_for_reads() {
+    for is_offloaded in [false, true] {
+        let mut world = Watched::with_limits(is_offloaded, Limits { reads_max: 10, ..Limits::default() });
+        let after = world.put("a");
+        for _ in 0..100 {
+            world.watch("a", Range::key("a"), after);
+        }
+        world.put("a");
+        assert_eq!(world.changes_after(1), vec![("a", 1); 100]);
+    }
+}
+
+#[test]
+fn queries_beyond_the_limit_of_bytes_are_answered_without_waiting() {
+    let mut world = Watched::with_limits(true, Limits { reads_bytes_max: 3500, ..Limits::default() });
+    let after = world.put("a");
+    for _ in 0..5 {
+        world.watch("long", Range::prefix(vec![b'a'; 500]), after);
+    }
+    let held = world.part().waiting.len();
+    assert!((1..5).contains(&held) && world.part().bytes <= 3500, "{held} are held");
+    assert_eq!(world.changes_after(0), vec![("long", 0); 5 - held]);
+    assert_eq!(world.changes_after(5), vec![("long", 0); held]);
+    assert_eq!(world.part().bytes, 0);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
-use crate::node::requests::replies::{Backlog, ReadRequest};
+use crate::node::requests::replies::{Backlog, Query, ReadRequest};
 use crate::node::{Event, Node, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
@@ -51,19 +51,21 @@ impl<S: StateMachine> Node<S> {
         if self.cx.raft.is_none() && !matches!(question, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
-        let State { reads, metadata_cache, executor, state_transfer, .. } = &self.state;
-        if state_transfer.progress().is_some() && matches!(question, ReadRequest::State(..)) {
+        if self.state.state_transfer.progress().is_some() && matches!(question, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
-        let elsewhere = Backlog {
-            requests: reads.waiting() + metadata_cache.readers.len() + executor.waiting().requests,
-            bytes: reads.waiting_bytes() + executor.waiting().bytes,
-        };
-        self.cx
-            .replies
-            .has_room(question, elsewhere, &self.cx.config.limits)
-            .then_some(())
-            .ok_or(Rejection::Busy)
+        let has_room = self.cx.replies.has_room(question, self.read_backlog(), &self.cx.config.limits);
+        has_room.then_some(()).ok_or(Rejection::Busy)
+    }
+
+    /// Returns the size of all read-only requests that are pending, without the queries that wait for a change.
+    fn read_backlog(&self) -> Backlog {
+        let State { reads, metadata_cache, executor, .. } = &self.state;
+        let (queued, executing) = (self.cx.replies.backlog(), executor.waiting());
+        Backlog {
+            requests: reads.waiting() + metadata_cache.readers.len() + queued.requests + executing.requests,
+            bytes: reads.waiting_bytes() + queued.bytes + executing.bytes,
+        }
     }
 
     /// Makes the next answers, unless this turn has reached its limit.
@@ -113,10 +115,30 @@ impl<S: StateMachine> Node<S> {
         self.cx.reply(id, reply);
     }
 
+    /// Returns whether a released query is to be queued now. They take at most half of the room for pending reads.
+    pub(in crate::node) fn may_repeat_query(&self) -> bool {
+        if !self.state.waiting_queries.has_released() {
+            return false;
+        }
+        let (backlog, limits) = (self.read_backlog(), &self.cx.config.limits);
+        backlog.requests <= (limits.reads_max - 1) / 2 && backlog.bytes <= limits.reads_bytes_max / 2
+    }
+
     /// Queues the queries that wait no longer, until this turn has reached its limit.
     pub(in crate::node) fn repeat_released_queries(&mut self) {
-        while let Some((id, query)) = self.state.waiting_queries.take_released() {
+        while self.may_repeat_query()
+            && let Some((id, query)) = self.state.waiting_queries.take_released()
+        {
             self.queue_question(id, ReadRequest::State(query));
+        }
+    }
+
+    /// Holds a query that has nothing to report yet. If too many wait, it runs again and is answered.
+    fn hold_query(&mut self, id: RequestId, query: Query, prefix: Bytes) {
+        if self.state.waiting_queries.has_room(&query, &self.cx.config.limits) {
+            self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
+        } else {
+            self.queue_question(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
         }
     }
 
@@ -153,7 +175,7 @@ impl<S: StateMachine> Node<S> {
         let reply = match self.host.query(&query.bytes, &context, self.query_services()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
             QueryOutcome::Waits(prefix) => {
-                return self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
+                return self.hold_query(id, query, prefix);
             }
             QueryOutcome::Later(frozen) => return self.begin_frozen_query(id, frozen),
             QueryOutcome::Panicked(panic) => self.reject_panicked(panic.message),

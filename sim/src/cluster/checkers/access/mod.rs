@@ -127,10 +127,6 @@ impl Permissions {
             process.removed = members.removed().iter().copied().filter(|it| !members.contains(*it)).collect();
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
-        // The driver holds a watch back, and passes it to the node again.
-        if matches!(reply, Reply::Answer { answer, .. } if answer.is_empty()) {
-            return Ok(());
-        }
         let (commit, Some(asked)) = (process.commit, process.asked.remove(id)) else { return Ok(()) };
         let fail =
             |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));

@@ -80,7 +80,7 @@ pub trait Application: Clone {
         None
     }
 
-    /// Returns whether the [coordination workload](super::coordination) may run alongside this application's clients.
+    /// Returns whether the [coordination workload](crate::cluster::workload::coordination) may run alongside this application's clients.
     ///
     /// Return `true` only if the state machine is a [`KeyValue`](rivven_cluster::KeyValue) or a
     /// [`WithMap`](rivven_cluster::kv::WithMap).

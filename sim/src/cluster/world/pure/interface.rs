@@ -25,8 +25,8 @@ pub(super) enum Duty {
 
 /// A node of this build, behind one of its interfaces.
 pub(super) enum Interface<S> {
-    Machine(Driven<S>),
-    Node(Node<S>),
+    Machine(Box<Driven<S>>),
+    Node(Box<Node<S>>),
 }
 
 /// A [`NodeMachine`], with what it has handed to the world.
@@ -41,24 +41,29 @@ pub(super) struct Driven<S> {
 impl<S: StateMachine> Interface<S> {
     pub(super) fn new(mut node: Node<S>, uses_node_machine: bool) -> Interface<S> {
         if uses_node_machine {
-            let machine = NodeMachine::new(node);
-            return Interface::Machine(Driven { machine, snapshot_job: None, sender: None, stop: None });
+            let machine = NodeMachine::new(node).without_tidying();
+            return Interface::Machine(Box::new(Driven {
+                machine,
+                snapshot_job: None,
+                sender: None,
+                stop: None,
+            }));
         }
         // A driver of `Node` has to hold the queries of watches itself.
         node.hold_queries();
-        Interface::Node(node)
+        Interface::Node(Box::new(node))
     }
 
     /// Returns the same interface in front of a copy of the node.
     pub(super) fn with_node(&self, node: Node<S>) -> Interface<S> {
         match self {
-            Interface::Machine(driven) => Interface::Machine(Driven {
+            Interface::Machine(driven) => Interface::Machine(Box::new(Driven {
                 machine: driven.machine.with_node(node),
                 snapshot_job: None,
                 sender: driven.sender,
                 stop: driven.stop.clone(),
-            }),
-            Interface::Node(_) => Interface::Node(node),
+            })),
+            Interface::Node(_) => Interface::Node(Box::new(node)),
         }
     }
 
@@ -179,6 +184,9 @@ impl<S: StateMachine> Driven<S> {
                 StoreOperation::Save(snapshot) => Output::SaveSnapshot(snapshot),
                 StoreOperation::Upkeep(task) => return Some(Duty::Upkeep(task)),
                 StoreOperation::CheckRoom => return Some(Duty::CheckRoom),
+                StoreOperation::Tidy | StoreOperation::Finish => {
+                    unreachable!("the world does both by itself")
+                }
             },
             NodeOutput::Job(job) => match job.into_released(self.machine.id()) {
                 Job::Snapshot(job) => {

@@ -27,7 +27,7 @@ use crate::cluster::world::names::Address;
 
 /// What a process runs.
 enum Program<M> {
-    Present(Box<Interface<Recorded<M>>>),
+    Present(Interface<Recorded<M>>),
     /// A node of an earlier release, with its last turn.
     Released(Box<(ReleasedNode, Turn)>),
 }
@@ -91,7 +91,7 @@ impl<M: StateMachine> Process<M> {
         Ok(Process {
             release: start.release,
             is_offloaded,
-            ..Process::new(number, Program::Present(Box::new(Interface::new(node, start.uses_node_machine))))
+            ..Process::new(number, Program::Present(Interface::new(node, start.uses_node_machine)))
         })
     }
 
@@ -133,7 +133,7 @@ impl<M: StateMachine> Process<M> {
             release: self.release,
             effort: self.effort,
             number: self.number,
-            program: Program::Present(Box::new(interface.with_node(node))),
+            program: Program::Present(interface.with_node(node)),
             ring: None,
             requests: self.requests.clone(),
             claims: self.claims.clone(),
@@ -339,7 +339,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns whether the node asks for its dials, the wall clock and free space itself.
     pub(super) fn uses_node_machine(&self) -> bool {
-        matches!(&self.program, Program::Present(interface) if matches!(**interface, Interface::Machine(_)))
+        matches!(&self.program, Program::Present(Interface::Machine(_)))
     }
 
     /// Returns whether the graceful shutdown has ended at this time of the world: complete or not.

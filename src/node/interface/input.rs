@@ -1,0 +1,97 @@
+//! The inputs of a [`NodeMachine`](super::machine::NodeMachine).
+
+use std::sync::Arc;
+
+use super::opaque::{OpaqueMessage, OpaqueRequest};
+use crate::application::access::Sender;
+use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::base::time::WallSeconds;
+use crate::node::protocol::{Incoming, LocalInput, Requester};
+use crate::node::{Input, LinkState, Request, compat};
+use crate::swim;
+
+/// An input of a [`NodeMachine`](crate::node::NodeMachine).
+///
+/// Besides these constructors, [`StoreTask::run`](crate::node::StoreTask::run) and [`NodeJob::run`](crate::node::NodeJob::run) return inputs.
+#[derive(Debug)]
+pub struct NodeInput(pub(super) Content);
+
+#[derive(Debug)]
+pub(super) enum Content {
+    ForNode(Incoming),
+    /// The store has done a step of maintenance.
+    Tidied {
+        has_more: bool,
+    },
+    /// A task of the store has ended without a result for the node.
+    NoResult,
+}
+
+impl NodeInput {
+    /// Reports a message from a peer. The node trusts `from`, so the driver must authenticate it.
+    #[must_use]
+    pub fn message(from: NodeId, message: OpaqueMessage) -> NodeInput {
+        NodeInput::of(Incoming::Message { from, message: compat::message::decode(from, message.into()) })
+    }
+
+    /// Reports a request, to which the node responds with one [`NodeOutput::Reply`](crate::node::NodeOutput::Reply).
+    ///
+    /// `id` must differ from those of the pending requests. The node rejects an ID of 2⁶³ or more as forbidden.
+    ///
+    /// `from` is a [`Sender`], or only a [`Caller`](crate::node::Caller). The node derives the permissions from it, so the
+    /// driver must authenticate it.
+    #[must_use]
+    pub fn request(id: RequestId, from: impl Into<Sender>, request: OpaqueRequest) -> NodeInput {
+        let from = Requester::Named(Arc::new(from.into()));
+        NodeInput::of(Incoming::Request { id, from, request: Request::from(request).into() })
+    }
+
+    /// Reports that the connection of a [`NodeOutput::Dial`](crate::node::NodeOutput::Dial) came up or went down.
+    #[must_use]
+    pub fn link(name: PeerName, state: LinkState) -> NodeInput {
+        NodeInput::local(LocalInput::Link { name, state })
+    }
+
+    /// Reports that the transport has dropped a message to this node, so that no caller waits for its response.
+    ///
+    /// This is optional: without it, the node relies on timeouts. Omit it for [`Lane::Records`](crate::node::Lane::Records),
+    /// because a full queue of records does not mean that the peer is down.
+    #[must_use]
+    pub fn unreachable(node: NodeId) -> NodeInput {
+        NodeInput::local(LocalInput::Unreachable(node))
+    }
+
+    /// Reports a datagram, a request, an answer or a DNS result for SWIM.
+    #[must_use]
+    pub fn gossip(input: swim::Input) -> NodeInput {
+        NodeInput::local(LocalInput::Gossip(input))
+    }
+
+    /// Reports the wall-clock time after [`NodeOutput::ReadWallClock`](crate::node::NodeOutput::ReadWallClock). It may jump in either direction.
+    #[must_use]
+    pub fn wall_clock(time: WallSeconds) -> NodeInput {
+        NodeInput::local(LocalInput::WallClock(time))
+    }
+
+    /// Begins a graceful shutdown, which ends with [`NodeOutput::Stop`](crate::node::NodeOutput::Stop). The node remains a member of the cluster.
+    #[must_use]
+    #[doc(alias("shutdown", "graceful_shutdown"))]
+    pub fn leave() -> NodeInput {
+        NodeInput::local(LocalInput::Leave)
+    }
+
+    /// Translates an input of the node `own`, for a driver whose disk and observers use [`Input`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn of_released(input: Input, own: NodeId) -> NodeInput {
+        NodeInput::of(compat::input::decode(input, own))
+    }
+
+    pub(super) fn of(incoming: Incoming) -> NodeInput {
+        NodeInput(Content::ForNode(incoming))
+    }
+
+    pub(super) fn local(input: LocalInput) -> NodeInput {
+        NodeInput::of(Incoming::Local(input))
+    }
+}

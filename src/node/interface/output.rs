@@ -1,0 +1,58 @@
+//! The outputs of a [`NodeMachine`](super::machine::NodeMachine).
+
+use super::job::NodeJob;
+use super::opaque::{OpaqueMessage, OpaqueReply};
+use super::store_task::StoreTask;
+use crate::application::access::Policy;
+use crate::base::id::{PeerName, RequestId};
+use crate::node::{Event, Halt, Peer};
+use crate::swim;
+
+/// An action that a driver performs for its [`NodeMachine`](crate::node::NodeMachine).
+///
+/// A driver may ignore the variants that a later release adds. The work of a new feature comes as a message, a task of the
+/// store or a job.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum NodeOutput {
+    /// Send a message to a peer. It may be lost, duplicated or reordered, so drop it if the peer is down or slow.
+    Send {
+        /// Recipient of the message.
+        to: Peer,
+        /// The message.
+        message: OpaqueMessage,
+    },
+    /// Keep a connection to this address, and pass [`NodeInput::link`](crate::node::NodeInput::link) whenever it comes up or goes down.
+    Dial(PeerName),
+    /// Close the connection to this address, and stop reconnecting.
+    HangUp(PeerName),
+    /// Send the reply to a request. A watch or a lock waiter gets it only after a change, or after some seconds.
+    Reply {
+        /// ID of the request.
+        id: RequestId,
+        /// The reply.
+        reply: OpaqueReply,
+    },
+    /// Run this task on the thread of the store, after all earlier ones, and pass its result to the node.
+    Store(StoreTask),
+    /// Run this job on another thread, and pass its result to the node.
+    Job(NodeJob),
+    /// Pass [`NodeInput::wall_clock`](crate::node::NodeInput::wall_clock). Without it, the node neither gossips nor knows the age of records.
+    ReadWallClock,
+    /// Perform an output of SWIM. It occurs only if gossip is configured.
+    Gossip(swim::Output),
+    /// The access policy, at the start and after each change.
+    ///
+    /// The node checks every request itself. If your transport uses certificates, close the connections that fail
+    /// [`Policy::check_revocations`].
+    Policy(Policy),
+    /// An event for the operator or the application. A driver may ignore it.
+    Event(Event),
+    /// The node has handled all inputs so far. This is a good moment to read its status. A driver may ignore it.
+    Settled,
+    /// Stop driving the node: its graceful shutdown has ended, or it has halted for this reason.
+    ///
+    /// Requests that have no reply yet get none, so tell their callers that the outcome is unknown. Then call
+    /// [`finish`](crate::node::NodeMachine::finish).
+    Stop(Result<(), Halt>),
+}

@@ -1,0 +1,41 @@
+//! Decides when a store does a step of its maintenance.
+//!
+//! A step can sync the disk, which would delay the next write. So it begins only after the store has been idle for a while, and
+//! steps end when the store has nothing left to do, until its next change.
+
+use core::time::Duration;
+
+use crate::base::time::Instant;
+
+/// Idle time after which a store does a step of maintenance.
+pub(crate) const IDLE_TIME: Duration = Duration::from_millis(20);
+
+/// The schedule of [`Storage::tidy`](crate::node::Storage::tidy).
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tidying {
+    /// Whether the store has had nothing to do since its last change.
+    is_tidy: bool,
+    /// Number of tasks without a result.
+    running: usize,
+    idle_since: Instant,
+}
+
+impl Tidying {
+    pub(super) fn note_begun(&mut self) {
+        self.running += 1;
+    }
+
+    pub(super) fn note_ended(&mut self, now: Instant) {
+        self.running = self.running.saturating_sub(1);
+        self.idle_since = now;
+    }
+
+    pub(super) fn set_tidy(&mut self, is_tidy: bool) {
+        self.is_tidy = is_tidy;
+    }
+
+    /// Returns the time of the next step.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.is_tidy && self.running == 0).then(|| self.idle_since + IDLE_TIME)
+    }
+}
