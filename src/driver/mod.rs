@@ -221,7 +221,7 @@ pub enum DriverError {
     /// The transport failed permanently. Restart the node.
     #[error("the node's transport has failed: {0}; restart the node")]
     Disconnected(String),
-    /// The node or an observer panicked, which is a bug. The durable state is intact.
+    /// The node, or code that its driver has called, panicked, which is a bug. The durable state is intact.
     #[error("a panic halted the node, but nothing durable was lost: {0}")]
     Panicked(String),
 }
@@ -364,7 +364,7 @@ where
 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut timer = Timer::new();
-        while self.drain()?.is_continue() {
+        while catch_panic(|| self.drain())??.is_continue() {
             let Some(deadline) = self.node.deadline() else { break };
             tokio::select! {
                 biased;
@@ -434,8 +434,7 @@ where
         let mut undelivered = BTreeSet::new();
         loop {
             let Driver { node, observer, observed_at, .. } = self;
-            let output = catch_panic(|| node.poll_observed(|output| observer.output(*observed_at, output)))?;
-            match output {
+            match node.poll_observed(|output| observer.output(*observed_at, output)) {
                 None => return Ok(ControlFlow::Continue(())),
                 Some(NodeOutput::Send { to, message }) => undelivered.extend(self.send(to, message.into())),
                 Some(NodeOutput::Dial(name)) => self.transport.dial(name),
@@ -444,7 +443,7 @@ where
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
                 Some(NodeOutput::Reply { id, reply }) => {
                     if let Some(reply_to) = self.callers.remove(&id) {
-                        catch_panic(|| reply_to(reply.into()))?;
+                        reply_to(reply.into());
                     }
                 }
                 Some(NodeOutput::Store(task)) => self.start_operation(task.into_operation())?,
@@ -455,7 +454,7 @@ where
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => log::event(&event, node, &self.audit),
                 Some(NodeOutput::Settled) => {
-                    catch_panic(|| observer.settled(self.clock.now(), node))?;
+                    observer.settled(self.clock.now(), node);
                     if let Some(peer) = undelivered.pop_first() {
                         self.handle(Input::Unreachable(peer))?;
                     }

@@ -15,6 +15,7 @@ const UPKEEP: u64 = u64::MAX;
 const SENDER: u64 = u64::MAX - 1;
 
 /// Decodes an input of the node `own`.
+#[inline]
 pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
     let store = |result| Incoming::Local(LocalInput::Store(result));
     match input {

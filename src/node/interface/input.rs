@@ -83,6 +83,7 @@ impl NodeInput {
     /// Translates an input of the node `own`, for a driver whose disk and observers use [`Input`].
     #[must_use]
     #[doc(hidden)]
+    #[inline]
     pub fn of_released(input: Input, own: NodeId) -> NodeInput {
         NodeInput::of(compat::input::decode(input, own))
     }

@@ -125,8 +125,7 @@ enum Phase {
     Readings,
     Outputs,
     Work,
-    StateMachine,
-    Stop,
+    End,
     Drained,
 }
 
@@ -206,31 +205,40 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Like `poll`, but first shows `observe` the output that a flight recording has for it, if there is one.
     #[doc(hidden)]
+    #[inline]
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
         loop {
-            let (output, next) = match self.duties.phase {
-                Phase::Readings => (self.poll_reading(), Phase::Outputs),
-                Phase::Outputs => match self.node.next_output() {
-                    Some(output) => {
-                        observe(&output);
-                        (self.translate(output), Phase::Outputs)
+            match self.duties.phase {
+                Phase::Readings => {
+                    if let Some(reading) = self.poll_reading() {
+                        return Some(reading);
                     }
-                    None => (None, Phase::Work),
-                },
-                Phase::Work => {
-                    return self.poll_work().or_else(|| {
-                        self.duties.phase = Phase::StateMachine;
-                        Some(NodeOutput::Settled)
-                    });
+                    self.duties.phase = Phase::Outputs;
                 }
-                Phase::StateMachine => (self.node.lend_state_machine().map(background), Phase::Stop),
-                Phase::Stop => (self.poll_stop(), Phase::Drained),
+                Phase::Outputs => {
+                    if let Some(output) = self.node.next_output() {
+                        observe(&output);
+                        return Some(self.translate(output));
+                    }
+                    self.duties.phase = Phase::Work;
+                }
+                Phase::Work => {
+                    if let Some(work) = self.poll_work() {
+                        return Some(work);
+                    }
+                    self.duties.phase = Phase::End;
+                    return Some(NodeOutput::Settled);
+                }
+                Phase::End => {
+                    if let Some(last) =
+                        self.node.lend_state_machine().map(background).or_else(|| self.poll_stop())
+                    {
+                        return Some(last);
+                    }
+                    self.duties.phase = Phase::Drained;
+                }
                 Phase::Drained => return None,
-            };
-            if output.is_some() {
-                return output;
             }
-            self.duties.phase = next;
         }
     }
 
@@ -294,19 +302,23 @@ impl<S: StateMachine> NodeMachine<S> {
         tidying.note_ended(now);
     }
 
-    fn translate(&mut self, output: Output) -> Option<NodeOutput> {
-        Some(match output {
+    #[inline]
+    fn translate(&mut self, output: Output) -> NodeOutput {
+        match output {
             Output::Write(batch) => self.store(StoreOperation::Write(batch)),
             Output::Read { id, read } => self.store(StoreOperation::Read { id, read }),
             Output::SaveSnapshot(snapshot) => self.store(StoreOperation::Save(snapshot)),
-            Output::BuildSnapshot => NodeOutput::Job(NodeJob(Kind::Snapshot(self.node.take_job()?))),
+            Output::BuildSnapshot => {
+                let job = self.node.take_job().expect("one snapshot job waits for each announcement");
+                NodeOutput::Job(NodeJob(Kind::Snapshot(job)))
+            }
             Output::Send { to, message } => NodeOutput::Send { to, message: message.into() },
             Output::Dial(name) => NodeOutput::Dial(name),
             Output::HangUp(name) => NodeOutput::HangUp(name),
             Output::Reply { id, reply } => NodeOutput::Reply { id, reply: reply.into() },
             Output::Gossip(output) => NodeOutput::Gossip(output),
             Output::Event(event) => NodeOutput::Event(event),
-        })
+        }
     }
 
     fn poll_work(&mut self) -> Option<NodeOutput> {
@@ -352,6 +364,7 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     type Input = NodeInput;
     type Output = NodeOutput;
 
+    #[inline]
     fn handle(&mut self, now: Instant, input: NodeInput) {
         self.note_store_result(now, &input.0);
         let Content::ForNode(incoming) = input.0 else { return };
