@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::parts::Part;
-use super::requests::replies::{Backlog, Query};
+use super::requests::replies::{Backlog, Query, Repeated};
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
@@ -69,15 +69,6 @@ pub(super) enum ReadOnlyCall {
     Query(Query),
     /// Whether the command of this proposal grows the state.
     Grows(Submitted),
-}
-
-impl ReadOnlyCall {
-    fn length(&self) -> usize {
-        match self {
-            ReadOnlyCall::Query(query) => query.bytes.len(),
-            ReadOnlyCall::Grows(_) => 0,
-        }
-    }
 }
 
 /// A read-only call, with its caller and the time at which it was queued.
@@ -118,6 +109,7 @@ pub(super) struct Executor {
     read_only_calls: VecDeque<Queued>,
     /// Bytes of the queries in `read_only_calls`.
     query_bytes: usize,
+    pub(super) repeated: Repeated,
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     debt: Duration,
     /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
@@ -166,20 +158,32 @@ impl Executor {
     }
 
     pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
-        self.query_bytes += call.length();
+        self.note_queued(&call);
         self.read_only_calls.push_back((now, id, call));
     }
 
     /// Takes back the read-only calls that a task has not reached.
     pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = Queued>) {
         for queued in queued.rev() {
-            self.query_bytes += queued.2.length();
+            self.note_queued(&queued.2);
             self.read_only_calls.push_front(queued);
         }
     }
 
+    fn note_queued(&mut self, call: &ReadOnlyCall) {
+        if let ReadOnlyCall::Query(query) = call {
+            self.query_bytes += query.bytes.len();
+            self.repeated.note_queued(query);
+        }
+    }
+
     fn pop(&mut self) -> Option<Queued> {
-        self.read_only_calls.pop_front().inspect(|(.., call)| self.query_bytes -= call.length())
+        let queued = self.read_only_calls.pop_front()?;
+        if let (.., ReadOnlyCall::Query(query)) = &queued {
+            self.query_bytes -= query.bytes.len();
+            self.repeated.note_taken(query);
+        }
+        Some(queued)
     }
 
     /// Takes a read-only call that has not begun, because it has waited too long or because the node has halted.

@@ -41,7 +41,8 @@ pub enum StoreOperation {
 impl StoreTask {
     /// Runs the task, which blocks, and returns the input to pass to the node.
     ///
-    /// An error or a panic of the store becomes the result. If it is final, the node halts, and later tasks leave the store alone.
+    /// An error or a panic of the store becomes the result. After a panic, or an error in anything but a read or a snapshot, the
+    /// node halts and later tasks leave the store alone.
     #[must_use]
     pub fn run<S: Storage + ?Sized>(self, storage: &mut S) -> NodeInput {
         let StoreTask { operation, failure } = self;

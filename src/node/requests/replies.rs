@@ -98,10 +98,30 @@ impl ReadRequest {
 }
 
 /// The size of a queue of read-only requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Backlog {
     pub(in crate::node) requests: usize,
     pub(in crate::node) bytes: usize,
+}
+
+/// The queries in a queue that have waited for a change before.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Repeated(pub(in crate::node) Backlog);
+
+impl Repeated {
+    pub(in crate::node) fn note_queued(&mut self, query: &Query) {
+        if query.seen.is_some() {
+            self.0.requests += 1;
+            self.0.bytes += query.bytes.len();
+        }
+    }
+
+    pub(in crate::node) fn note_taken(&mut self, query: &Query) {
+        if query.seen.is_some() {
+            self.0.requests -= 1;
+            self.0.bytes -= query.bytes.len();
+        }
+    }
 }
 
 /// Requests that can be answered, and the limits on their answers.
@@ -112,6 +132,7 @@ pub(in crate::node) struct Replies {
     asked: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `asked`.
     asked_bytes: usize,
+    pub(in crate::node) repeated: Repeated,
     /// Bytes of answers in this turn, without those to commands.
     pub(in crate::node) made_bytes: usize,
     /// Bytes of answers to commands in this turn.
@@ -136,6 +157,9 @@ impl Replies {
             return self.urgent.push_back(id);
         }
         self.asked_bytes += question.length();
+        if let ReadRequest::State(query) = &question {
+            self.repeated.note_queued(query);
+        }
         self.asked.push_back((id, question));
     }
 
@@ -172,6 +196,9 @@ impl Replies {
         }
         let (id, question) = self.asked.pop_front()?;
         self.asked_bytes -= question.length();
+        if let ReadRequest::State(query) = &question {
+            self.repeated.note_taken(query);
+        }
         Some((id, question))
     }
 }

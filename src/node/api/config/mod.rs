@@ -204,6 +204,7 @@ pub struct Limits {
     /// Maximum total size of pending queries in bytes. Further reads are rejected as busy. Must be at least 1.
     ///
     /// The queries that wait for a change may take as many bytes again. Further ones are answered without waiting.
+    /// Those that a change has released run again even if other reads are at their limits, within half of each limit.
     pub reads_bytes_max: usize,
     /// Number of bytes of read replies after which the node yields to other work.
     ///

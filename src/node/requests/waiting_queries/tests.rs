@@ -164,6 +164,28 @@ fn change_answers_more_watchers_than_there_is_room_for_reads() {
 }
 
 #[test]
+fn released_query_gets_its_turn_while_other_reads_fill_the_node() {
+    // A task takes 1,024 reads, so more than half of the room stays in use.
+    let reads_max = 2500;
+    let mut world = Watched::with_limits(false, Limits { reads_max, ..Limits::default() });
+    let after = world.put("a");
+    world.watch("watch", Range::key("a"), after);
+    world.cluster.nodes.get_mut(&1).unwrap().defer_calls();
+    world.put("a");
+    for _ in 0..6 {
+        for _ in 0..reads_max {
+            let read = world.cluster.request(Caller::Client, Request::QueryStale { query: "b".into() });
+            let Input::Request { id, .. } = &read else { unreachable!("it is a request") };
+            world.names.insert(*id, "read");
+            world.input(read);
+        }
+        let result = world.cluster.nodes.get_mut(&1).unwrap().execute(|| true).unwrap();
+        world.input(result);
+    }
+    assert!(world.answers_after(0).iter().any(|(name, _)| *name == "watch"));
+}
+
+#[test]
 fn queries_beyond_the_limit_of_bytes_are_answered_without_waiting() {
     let mut world = Watched::with_limits(true, Limits { reads_bytes_max: 3500, ..Limits::default() });
     let after = world.put("a");

@@ -115,13 +115,17 @@ impl<S: StateMachine> Node<S> {
         self.cx.reply(id, reply);
     }
 
-    /// Returns whether a released query is to be queued now. They take at most half of the room for pending reads.
+    /// Returns whether a released query is to be queued now.
+    ///
+    /// It is if the queued repetitions take less than half of each limit of reads, however many other reads are pending.
     pub(in crate::node) fn may_repeat_query(&self) -> bool {
         if !self.state.waiting_queries.has_released() {
             return false;
         }
-        let (backlog, limits) = (self.read_backlog(), &self.cx.config.limits);
-        backlog.requests <= (limits.reads_max - 1) / 2 && backlog.bytes <= limits.reads_bytes_max / 2
+        let limits = &self.cx.config.limits;
+        let (queued, executing) = (self.cx.replies.repeated.0, self.state.executor.repeated.0);
+        queued.requests + executing.requests < limits.reads_max.div_ceil(2)
+            && queued.bytes + executing.bytes <= limits.reads_bytes_max / 2
     }
 
     /// Queues the queries that wait no longer, until this turn has reached its limit.
@@ -129,7 +133,11 @@ impl<S: StateMachine> Node<S> {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
-            self.queue_question(id, ReadRequest::State(query));
+            if self.state.state_transfer.progress().is_some() {
+                self.cx.refuse_request(id, Rejection::Busy);
+            } else {
+                self.cx.replies.push(id, ReadRequest::State(query));
+            }
         }
     }
 
