@@ -420,7 +420,7 @@ where
     }
 
     fn fire_due(&mut self, now: Instant) -> Result<(), DriverError> {
-        if self.node.deadline().is_some_and(|deadline| deadline <= now) {
+        if self.node.is_timeout_due(now) {
             self.observer.timeout(now);
             let node = &mut self.node;
             catch_panic(|| node.handle_timeout(now))?;

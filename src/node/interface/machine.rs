@@ -255,6 +255,13 @@ impl<S: StateMachine> NodeMachine<S> {
         &mut self.node
     }
 
+    /// Returns whether `handle_timeout` passes this time on to the node.
+    ///
+    /// A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
+    pub(crate) fn is_timeout_due(&self, now: Instant) -> bool {
+        self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.cx.now)
+    }
+
     fn poll_reading(&mut self) -> Option<NodeOutput> {
         if let Some(peer) = self.duties.undialed.pop() {
             return Some(NodeOutput::Dial(peer));
@@ -376,7 +383,7 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        if self.deadline().is_some_and(|deadline| deadline <= now) {
+        if self.is_timeout_due(now) {
             self.duties.phase = Phase::Readings;
             self.node.fire_timers(now);
         }

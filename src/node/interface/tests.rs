@@ -227,6 +227,12 @@ fn early_timeout_produces_no_output() {
 }
 
 #[test]
+#[should_panic(expected = "time went back")]
+fn idle_node_panics_on_a_clock_that_has_gone_back() {
+    Driven::<KeyValue>::leading().node.handle_timeout(Instant::ORIGIN);
+}
+
+#[test]
 fn full_disk_is_checked_until_it_has_room() {
     let store = Store { is_full: true, ..Driven::<KeyValue>::leading().store };
     let mut driven = Driven::<KeyValue>::start(alone(), store);
