@@ -143,10 +143,10 @@ impl Forwards {
         if call != cx.call_id(call.number) {
             return;
         }
-        let is_asked = self.sent.get(&call.number).is_some_and(|(_, leader, _)| *leader == from);
-        let (true, Some((id, ..))) = (is_asked, self.sent.remove(&call.number)) else {
+        let Some(&(id, ..)) = self.sent.get(&call.number).filter(|(_, leader, _)| *leader == from) else {
             return;
         };
+        self.sent.remove(&call.number);
         let reply = match reply {
             reply @ (Reply::Done { .. }
             | Reply::Opened { .. }
