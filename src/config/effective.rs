@@ -53,11 +53,11 @@ impl Settings {
     /// Paths appear as they were resolved against the directory of the original file.
     #[must_use]
     pub fn effective(&self) -> String {
-        self.effective_with(None)
+        self.effective_with(None, 0)
     }
 
-    /// Does the same, with the scrub rate of the file, which is not among the settings.
-    pub(super) fn effective_with(&self, scrub_rate: Option<u64>) -> String {
+    /// Does the same, with the scrub rate and the priority of the file, which are not among the settings.
+    pub(super) fn effective_with(&self, scrub_rate: Option<u64>, priority: u8) -> String {
         let mut lines = Lines::default();
         lines.section("cluster", |lines| {
             lines.line("node_id", &self.node_id);
@@ -90,7 +90,13 @@ impl Settings {
             if let Some(memory) = &memory {
                 lines.line("memory_bytes", &memory.bytes());
             }
-            lines.section("raft", |lines| self.write_raft(lines));
+            lines.section("raft", |lines| {
+                self.write_raft(lines);
+                // Earlier releases reject the key, so it would prevent a rollback.
+                if priority > 0 {
+                    lines.line("priority", &priority);
+                }
+            });
             if let Some(gossip) = &self.gossip {
                 lines.section("gossip", |lines| write_gossip(gossip, lines));
             }

@@ -62,6 +62,8 @@ pub struct NodeFile {
     pub authority: PathBuf,
     /// Limit of the [scrub](crate::guide::damage#scrub) in bytes per second, if it is not the default.
     pub scrub_rate: Option<u64>,
+    /// [Priority](crate::guide::consensus#fitness-to-lead) of the node for the leadership. Defaults to 0.
+    pub priority: u8,
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -131,7 +133,7 @@ impl NodeFile {
     /// Returns an equivalent file that spells out the defaults, as `rivven-cluster check` prints it.
     #[must_use]
     pub fn effective(&self) -> String {
-        self.settings.effective_with(Some(self.scrub_rate.unwrap_or(SCRUB_RATE)))
+        self.settings.effective_with(Some(self.scrub_rate.unwrap_or(SCRUB_RATE)), self.priority)
     }
 
     /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
@@ -143,7 +145,7 @@ impl NodeFile {
         let wrong =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
-        let Parsed { settings, scrub_rate } =
+        let Parsed { settings, scrub_rate, priority } =
             Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
         let runnable = settings.runnable().map_err(|error| wrong(&error))?;
         Ok(NodeFile {
@@ -153,6 +155,7 @@ impl NodeFile {
             founds: false,
             authority: path.with_file_name(AUTHORITY),
             scrub_rate,
+            priority,
         })
     }
 
@@ -214,6 +217,7 @@ impl NodeFile {
             prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
         NodeSettings {
             scrub_rate: self.scrub_rate,
+            priority: self.priority,
             shared: Some(template::shared(&self.settings)),
             ..builder.into()
         }

@@ -209,6 +209,8 @@ struct Raft {
     replace_after_s: Option<Spanned<u64>>,
     #[serde(default)]
     lease_reads: bool,
+    #[serde(default)]
+    priority: u8,
 }
 
 #[derive(Deserialize)]
@@ -225,13 +227,15 @@ struct Gossip {
 struct Parsed {
     settings: Settings,
     scrub_rate: Option<u64>,
+    priority: u8,
 }
 
 impl Parsed {
     fn read(text: &str, folder: &Path) -> Result<Parsed, ConfigError> {
         let cluster = read(text)?.cluster;
         let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s);
-        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate })
+        let priority = cluster.raft.priority;
+        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate, priority })
     }
 }
 

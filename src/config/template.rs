@@ -195,8 +195,8 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn spelled_out(text: &str) -> Option<String> {
-    let Parsed { settings, scrub_rate } = Parsed::read(text, Path::new("")).ok()?;
-    Some(settings.effective_with(scrub_rate))
+    let Parsed { settings, scrub_rate, priority } = Parsed::read(text, Path::new("")).ok()?;
+    Some(settings.effective_with(scrub_rate, priority))
 }
 
 /// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.

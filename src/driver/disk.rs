@@ -150,17 +150,18 @@ impl ThreadDisk {
             in_flight: None,
             room: None,
             executor: None,
-            pool: Pool::default(),
+            pool: Pool::start()?,
         })
     }
 
-    fn start_job(&mut self, job: BackgroundJob, outbox: oneshot::Sender<Input>) -> std::io::Result<()> {
-        if !job.uses_state_machine() {
-            return self.pool.run(Box::new(in_context(move || drop(outbox.send(job.run())))));
+    fn start_job(&mut self, job: BackgroundJob, outbox: oneshot::Sender<Input>) {
+        if job.uses_state_machine() {
+            self.executor = self.executor.take().or_else(|| ExecutorThread::start().ok());
+            if let Some(executor) = &self.executor {
+                return executor.run(job, outbox);
+            }
         }
-        let executor = self.executor.take().map_or_else(ExecutorThread::start, Ok)?;
-        self.executor.insert(executor).run(job, outbox);
-        Ok(())
+        self.pool.run(Box::new(in_context(move || drop(outbox.send(job.run())))));
     }
 
     fn send(&self, command: StorageCommand) {
@@ -234,18 +235,14 @@ impl Disk for ThreadDisk {
                 built.map_or_else(|_| lost("it panicked while building a snapshot"), Completion::Built),
             );
         };
-        if let Err(error) = std::thread::Builder::new().name("rivven snapshot".to_owned()).spawn(write) {
-            let _ = self.outbox.send(lost(&format!("cannot start a thread to build a snapshot: {error}")));
-        }
+        self.pool.run(Box::new(write));
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         let (outbox, result) = oneshot::channel();
         let failed = job.failed();
-        if let Err(error) = self.start_job(job, outbox) {
-            tracing::warn!(%error, "cannot start a thread for a background job");
-        }
-        // The sender is dropped if the thread could not start or the job panicked.
+        self.start_job(job, outbox);
+        // The sender is dropped if the job panicked.
         Box::pin(async move { result.await.unwrap_or(failed) })
     }
 

@@ -11,7 +11,7 @@ use crate::node::{BackgroundJob, Input};
 /// Time after which a job ends its batch, so that the first callers get their answers.
 const SLICE: Duration = Duration::from_millis(10);
 /// Size of the thread's stack in bytes. It is that of a main thread, where a state machine may have run before.
-const STACK_BYTES: usize = 8 * 1024 * 1024;
+pub(super) const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time for which a node that stops waits for its state machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -9,7 +9,7 @@ use core::ops::Range;
 use super::audit::AuditLog;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, Offset, PartitionId};
-use crate::node::{Event, Node, NotReady};
+use crate::node::{Event, Node, NotReady, Unfitness};
 use crate::partition::metadata::{Delta, Metadata};
 use crate::swim;
 
@@ -65,6 +65,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         Event::QueryFailed { reason } => {
             tracing::error!(?reason, "a query was rejected, because the database failed")
         }
+        Event::Resigning { to, unfitness } => resignation(*to, *unfitness),
         Event::MessageDenied { from } => audit.message_denied(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
@@ -72,11 +73,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
-        Event::Metadata { deltas, .. } => {
-            for delta in deltas.iter() {
-                self::delta(*delta, node.metadata());
-            }
-        }
+        Event::Metadata { deltas, .. } => changes(deltas, node.metadata()),
         Event::Formed { .. }
         | Event::Standing(_)
         | Event::Membership(_)
@@ -84,6 +81,23 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         | Event::Gossip(_) => {
             tracing::debug!(?event);
         }
+    }
+}
+
+fn resignation(to: NodeId, unfitness: Option<Unfitness>) {
+    match unfitness {
+        Some(unfitness) => {
+            tracing::warn!("this leader transfers its leadership to node {to}, because {unfitness}")
+        }
+        None => {
+            tracing::info!("this leader transfers its leadership to node {to}, which has a higher priority")
+        }
+    }
+}
+
+fn changes(deltas: &[Delta], metadata: &Metadata) {
+    for change in deltas {
+        delta(*change, metadata);
     }
 }
 

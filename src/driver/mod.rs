@@ -32,9 +32,11 @@ pub mod watch;
 
 use core::ops::ControlFlow;
 use core::task::{Context, Poll};
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use self::audit::AuditLog;
 use self::demand::Demand;
@@ -78,6 +80,8 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
+/// Time for which a node that stops waits for its disk. With the graceful shutdown, it is below the usual grace period of 30 s.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The outbound half of a node's network: sends messages to peers on a best-effort basis.
 ///
@@ -224,6 +228,14 @@ pub enum DriverError {
     /// The node, or code that its driver has called, panicked, which is a bug. The durable state is intact.
     #[error("a panic halted the node, but nothing durable was lost: {0}")]
     Panicked(String),
+    /// The node has stopped, but its store did not close in this time. The durable state is intact.
+    ///
+    /// The data directory stays locked until the disk responds or the process ends.
+    #[error(
+        "the node has stopped without closing its store, which has been blocked for {} s; nothing durable was lost, but check the disk and the limit on open files",
+        .0.as_secs()
+    )]
+    DiskHung(Duration),
 }
 
 impl DriverError {
@@ -232,7 +244,7 @@ impl DriverError {
     pub fn needs_correction(&self) -> bool {
         match self {
             DriverError::Halted(halt) => halt.needs_correction(),
-            DriverError::Disconnected(_) | DriverError::Panicked(_) => false,
+            DriverError::Disconnected(_) | DriverError::Panicked(_) | DriverError::DiskHung(_) => false,
         }
     }
 }
@@ -328,7 +340,7 @@ where
     ///
     /// # Errors
     ///
-    /// [`DriverError`] if the node halts or panics, or if the transport fails.
+    /// [`DriverError`] if the node halts or panics, if the transport fails, or if the disk does not close in 15 s.
     pub async fn run(self) -> Result<(), DriverError> {
         self.run_until(core::future::pending()).await
     }
@@ -358,8 +370,8 @@ where
         }
         self.callers.clear();
         self.transport.close().await;
-        self.disk.close().await;
-        result
+        let closed = timeout(CLOSE_TIMEOUT, self.disk.close()).await;
+        result.and(closed.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
     }
 
     async fn drive(&mut self) -> Result<(), DriverError> {

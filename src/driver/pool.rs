@@ -1,11 +1,14 @@
 //! The threads that run background jobs.
 //!
 //! No job waits for another one: the pool grows whenever all of its threads are busy. The node bounds the number of jobs.
+//! One thread stays, so that jobs still run, one at a time, while the process cannot start another.
 
 use core::time::Duration;
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex};
 
+use super::executor::STACK_BYTES;
 use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
@@ -22,36 +25,52 @@ struct Queue {
 }
 
 /// A pool of threads. They end when it is dropped.
-#[derive(Default)]
 pub(super) struct Pool(Arc<(Mutex<Queue>, Condvar)>);
 
 impl Pool {
-    /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job is dropped.
-    pub(super) fn run(&self, job: Job) -> std::io::Result<()> {
+    /// Starts the thread that stays.
+    pub(super) fn start() -> std::io::Result<Pool> {
+        let pool = Pool(Arc::default());
+        pool.add_thread(Duration::MAX)?;
+        Ok(pool)
+    }
+
+    /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job waits for a thread.
+    pub(super) fn run(&self, job: Job) {
         let mut queue = lock(&self.0.0);
-        if queue.idle > queue.jobs.len() {
-            queue.jobs.push_back(job);
-            drop(queue);
-            self.0.1.notify_one();
-            return Ok(());
-        }
+        queue.jobs.push_back(job);
+        let has_thread = queue.idle >= queue.jobs.len();
         drop(queue);
+        if has_thread {
+            self.0.1.notify_one();
+        } else if let Err(error) = self.add_thread(IDLE_TIME) {
+            tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
+        }
+    }
+
+    fn add_thread(&self, idle_time: Duration) -> std::io::Result<()> {
         let shared = Arc::clone(&self.0);
         let work = move || {
-            for job in core::iter::once(job).chain(core::iter::from_fn(|| next(&shared))) {
-                job();
+            while let Some(job) = next(&shared, idle_time) {
+                // A job reports its panic by dropping its result.
+                let _ = catch_unwind(AssertUnwindSafe(job));
             }
         };
-        std::thread::Builder::new().name("rivven job".to_owned()).spawn(work).map(drop)
+        // The state machine runs here if its own thread cannot start.
+        std::thread::Builder::new()
+            .name("rivven job".to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(work)
+            .map(drop)
     }
 }
 
 /// Waits for a job. Returns `None` if the thread is to end.
-fn next((queue, has_changed): &(Mutex<Queue>, Condvar)) -> Option<Job> {
+fn next((queue, has_changed): &(Mutex<Queue>, Condvar), idle_time: Duration) -> Option<Job> {
     let mut queue = lock(queue);
     queue.idle += 1;
     let waited =
-        has_changed.wait_timeout_while(queue, IDLE_TIME, |queue| queue.jobs.is_empty() && !queue.is_closed);
+        has_changed.wait_timeout_while(queue, idle_time, |queue| queue.jobs.is_empty() && !queue.is_closed);
     let (mut queue, _) = unpoisoned(waited);
     queue.idle -= 1;
     queue.jobs.pop_front()

@@ -51,7 +51,7 @@
 //! | `requests` | Permissions, pending proposals and reads, forwarding, waiting queries, and scheduling replies |
 //! | `executor` | Running the state machine on another thread |
 //! | `snapshots` | Building, saving and transferring snapshots, and the transfer of a state on disk |
-//! | `membership` | Joining, promoting learners, connections, gossip, graceful shutdown, and detecting a second cluster |
+//! | `membership` | Joining, promoting learners, connections, gossip, fitness to lead, graceful shutdown, and detecting a second cluster |
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
 //! | `time` | Cluster time, and expiring sessions and firing timers in an idle cluster |
 //! | `upgrades` | Feature levels, and negotiating the version of the state machine |
@@ -104,7 +104,7 @@ pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, Problem,
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
-    WriteBatch,
+    Unfitness, WriteBatch,
 };
 pub use self::interface::input::NodeInput;
 pub use self::interface::job::NodeJob;
@@ -246,6 +246,12 @@ impl<S: StateMachine> Node<S> {
         self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
     }
 
+    /// Sets the priority of a node that has had no input yet.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn set_priority(&mut self, priority: u8) {
+        self.state.leadership.priority = priority;
+    }
+
     /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.
     ///
     /// # Panics
@@ -344,14 +350,14 @@ impl<S: StateMachine> Node<S> {
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
         let standing = self.cx.standing();
-        let may_lead = !self.cx.lacks_state;
+        let may_lead = !self.cx.lacks_state && !self.state.leadership.defers_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
             raft.advance_clock(now, may_lead);
         }
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_read_only_calls(false);
-        self.hand_over_if_stuck();
+        self.review_leadership();
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
             self.state.diagnosis.review(&mut self.cx, ready);

@@ -4,11 +4,15 @@
 //! Production uses a real directory. The simulator has its own implementation, in which unsynced data can be lost, torn
 //! or kept, independently for each file and each directory entry.
 
+use core::time::Duration;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::io::Errno;
 
 use super::{StorageError, dsync};
 use crate::base::redact::redact_path;
@@ -66,6 +70,11 @@ pub trait Folder: Send + 'static {
     /// The default implementation does nothing.
     fn wait_for_jobs(&self) {}
 
+    /// Returns the number of bytes by which the files can still grow. The default implementation returns `None`, for unknown.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the location of the directory, for error messages.
     fn place(&self) -> String;
 
@@ -104,6 +113,8 @@ pub(super) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
 
 /// Name of the lock file, which a process locks while it uses the directory.
 const LOCK: &str = "lock";
+/// Interval between two attempts to open a file without a free descriptor.
+const DESCRIPTOR_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A [`Folder`] in the real file system, locked against other processes.
 #[derive(Clone, Debug)]
@@ -115,6 +126,8 @@ pub struct SystemFolder {
     is_writable: bool,
     /// Whether the file system can write and sync in one call.
     has_dsync: bool,
+    /// Whether a node runs on the directory, so that its store waits for descriptors.
+    is_in_service: Arc<AtomicBool>,
 }
 
 impl SystemFolder {
@@ -142,6 +155,7 @@ impl SystemFolder {
             _lock: Some(Arc::new(lock)),
             is_writable: true,
             has_dsync: dsync::is_supported(path),
+            is_in_service: Arc::default(),
         })
     }
 
@@ -158,13 +172,25 @@ impl SystemFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_open(path, &error)),
         };
-        Ok(SystemFolder { path: path.to_owned(), _lock: lock, is_writable: false, has_dsync: false })
+        Ok(SystemFolder {
+            path: path.to_owned(),
+            _lock: lock,
+            is_writable: false,
+            has_dsync: false,
+            is_in_service: Arc::default(),
+        })
     }
 
     /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
     pub(super) fn of_others(path: &Path) -> SystemFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        SystemFolder { path: path.to_owned(), _lock: None, is_writable: true, has_dsync: false }
+        SystemFolder {
+            path: path.to_owned(),
+            _lock: None,
+            is_writable: true,
+            has_dsync: false,
+            is_in_service: Arc::default(),
+        }
     }
 
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
@@ -178,6 +204,43 @@ impl SystemFolder {
         let inode = file.metadata()?.ino();
         let is_there = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
         Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(file)), ..self }))
+    }
+
+    /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
+    #[cfg(feature = "quic-core")]
+    #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+    pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
+        /// Descriptors that a node needs beyond those of its start.
+        const SPARE: usize = 8;
+        let spares: io::Result<Vec<fs::File>> = (0..SPARE).map(|_| fs::File::open(&self.path)).collect();
+        spares.map_err(|error| cannot_open(&self.path, &error))?;
+        self.is_in_service.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Opens a file. In service, waits while the process or the system has no free descriptor.
+    ///
+    /// That says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
+    #[expect(clippy::disallowed_methods, reason = "the system signals no free descriptor")]
+    fn with_descriptor<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        if !self.is_in_service.load(Ordering::Relaxed) {
+            return open();
+        }
+        let mut has_warned = false;
+        loop {
+            match open() {
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+                    if !core::mem::replace(&mut has_warned, true) {
+                        let place = self.place();
+                        tracing::warn!(
+                            "{place} waits for a free file descriptor: {error}; raise the limit (`ulimit -n`)"
+                        );
+                    }
+                    std::thread::sleep(DESCRIPTOR_INTERVAL);
+                }
+                opened => return opened,
+            }
+        }
     }
 }
 
@@ -214,18 +277,22 @@ impl Folder for SystemFolder {
     type File = fs::File;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let names =
-            fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let names = self
+            .with_descriptor(|| fs::read_dir(&self.path))?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         names.collect()
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
-        fs::File::options().read(true).write(self.is_writable).open(self.path.join(name))
+        self.with_descriptor(|| {
+            fs::File::options().read(true).write(self.is_writable).open(self.path.join(name))
+        })
     }
 
     fn create(&self, name: &str) -> io::Result<fs::File> {
         let mut options = fs::File::options();
-        options.read(true).write(true).create(true).truncate(true).open(self.path.join(name))
+        options.read(true).write(true).create(true).truncate(true);
+        self.with_descriptor(|| options.open(self.path.join(name)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -237,7 +304,7 @@ impl Folder for SystemFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        fs::File::open(&self.path)?.sync_all()
+        self.with_descriptor(|| fs::File::open(&self.path))?.sync_all()
     }
 
     fn sync_name(&self) -> io::Result<()> {
@@ -268,6 +335,11 @@ impl Folder for SystemFolder {
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         let _ = std::thread::Builder::new().name("rivven files".to_owned()).spawn(job);
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let found = rustix::fs::statvfs(&self.path).ok()?;
+        Some(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
     fn place(&self) -> String {

@@ -7,9 +7,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
-use crate::commands::{prepare_node, send_signal};
+use crate::commands::{prepare_node, send_signal, succeeds};
 use crate::support::ports::free_address;
 use crate::support::{PATIENCE, rivven, text};
 use crate::waiting::until;
@@ -116,6 +116,57 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     assert_eq!([receive(), receive(), receive()], ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
     send_signal(service.processes[0].id(), "-TERM");
     while receive() != "STOPPING=1" {}
+}
+
+/// Lets the node wait for a file descriptor while it saves a snapshot. Returns its former limit.
+fn starve_of_descriptors(service: &mut Service) -> Rlimit {
+    let log = service.folder.path().join("log");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    command.args(["run", "--config", &service.config()]).stdout(Stdio::null());
+    command.stderr(std::fs::File::create(&log).expect("a writable folder"));
+    service.processes.push(command.spawn().expect("it runs"));
+    until("a leader", || service.get("/ready").filter(|(code, _)| code.contains("200")));
+    succeeds(&["kv", "put", "a", "b", "--config", &service.config()]);
+    let none = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
+    let node = Pid::from_child(&service.processes[0]);
+    let former = prlimit(Some(node), Resource::Nofile, none).expect("it is our process");
+    let mut snapshot = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    service.start(snapshot.args(["snapshot", "--config", &service.config()]));
+    until("a warning", || std::fs::read_to_string(&log).ok().filter(|log| log.contains("ulimit -n")));
+    former
+}
+
+#[test]
+fn node_survives_a_shortage_of_file_descriptors() {
+    let mut service = Service::new("");
+    let former = starve_of_descriptors(&mut service);
+    let node = Pid::from_child(&service.processes[0]);
+    prlimit(Some(node), Resource::Nofile, former).expect("the node still runs");
+    assert!(service.processes[1].wait().expect("it is ours").success(), "the snapshot is saved");
+}
+
+#[test]
+fn second_signal_ends_a_node_whose_disk_hangs() {
+    let mut service = Service::new("");
+    starve_of_descriptors(&mut service);
+    let ended = until("the end of the node", || {
+        send_signal(service.processes[0].id(), "-TERM");
+        service.processes[0].try_wait().expect("it is ours")
+    });
+    assert_eq!(ended.code(), Some(1));
+    let log = std::fs::read_to_string(service.folder.path().join("log")).expect("a file");
+    assert!(log.contains("a second signal"), "{log}");
+}
+
+#[test]
+fn burst_of_signals_is_one_request_to_stop() {
+    let mut service = Service::new("");
+    service.run(None);
+    until("a leader", || service.get("/ready").filter(|(code, _)| code.contains("200")));
+    for signal in ["-STOP", "-TERM", "-INT", "-HUP", "-CONT"] {
+        send_signal(service.processes[0].id(), signal);
+    }
+    assert!(service.processes[0].wait().expect("it is ours").success());
 }
 
 #[test]

@@ -91,6 +91,12 @@ fn describe(event: &Event) -> String {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
         }
         Event::Metadata { at, .. } => format!("the metadata changed at {at}"),
+        Event::Resigning { to, unfitness: Some(unfitness), .. } => {
+            format!("transfers its leadership to node {to}, because {unfitness}")
+        }
+        Event::Resigning { to, .. } => {
+            format!("transfers its leadership to node {to}, which has a higher priority")
+        }
         Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
         other => format!("{other:?}"),
     }

@@ -95,7 +95,7 @@ enum Action {
 pub struct TransferOptions {
     #[command(flatten)]
     access: Access,
-    /// ID of the new leader [default: the voter with the longest log].
+    /// ID of the new leader [default: the fittest voter].
     #[arg(long)]
     to: Option<u64>,
 }

@@ -21,9 +21,9 @@ use crate::supervisor::Supervisor;
 /// Run a node until it receives SIGINT, SIGTERM or SIGHUP.
 ///
 /// Prints each event as a line on standard output, and logs to standard error; RUST_LOG sets the level. The three
-/// signals shut the node down gracefully, but an ignored SIGHUP stays ignored, as under `nohup`. SIGUSR1 saves the
-/// flight recording. While a file named `hold` exists next to the configuration file, the node waits instead of
-/// starting, so that offline commands can run in its container.
+/// signals shut the node down gracefully, but an ignored SIGHUP stays ignored, as under `nohup`. A later SIGINT or
+/// SIGTERM stops the node at once. SIGUSR1 saves the flight recording. While a file named `hold` exists next to
+/// the configuration file, the node waits instead of starting, so that offline commands can run in its container.
 ///
 /// Exit codes: 0 stopped by a signal or removed from the cluster, 1 failure, 2 invalid usage, 78 a restart will fail
 /// until you fix the reported problem.
@@ -97,7 +97,12 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
     let print = if options.json { print_json } else { print_text };
-    let started = file.start_boxed(Box::new(KeyValue::default()), print).await;
+    let started = tokio::select! {
+        biased;
+        started = file.start_boxed(Box::new(KeyValue::default()), print) => started,
+        // Opening the store can take long, and tolerates a crash at any point.
+        _ = stops.next() => return Ok(()),
+    };
     let mut node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
@@ -117,7 +122,11 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         _ = stops.next() => {}
     }
     supervisor.is_stopping();
-    node.shutdown().await?;
+    tokio::select! {
+        biased;
+        ended = node.shutdown() => ended?,
+        () = stops.repeated() => return Err(Stop::new(&"a second signal has cut the graceful shutdown short", false)),
+    }
     if !options.json {
         say(&format!("node {id} has stopped"));
     }

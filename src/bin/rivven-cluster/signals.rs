@@ -6,6 +6,10 @@ use std::io;
 use std::task::Poll;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{Duration, Instant};
+
+/// Time within which further signals belong to the same request to stop.
+const SAME_REQUEST: Duration = Duration::from_secs(1);
 
 /// Signals that this process handles.
 pub struct Signals(Vec<(SignalKind, Signal)>);
@@ -37,6 +41,12 @@ impl Signals {
             sent.map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+
+    /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
+    pub async fn repeated(&mut self) {
+        let first = Instant::now();
+        while self.next().await == SignalKind::hangup() || first.elapsed() < SAME_REQUEST {}
     }
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::{LogIndex, NodeId};
-use rivven_cluster::node::{GossipMember, Health, Integrity, LinkState, MachineStatus, NotReady, Status};
+use rivven_cluster::node::{
+    GossipMember, Health, Integrity, LinkState, MachineStatus, NotReady, Status, Unfitness,
+};
 use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -88,6 +90,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             unreadable_state,
             state_near_limit,
             state_bytes_fetched,
+            unfitness: health.as_ref().and_then(|health| health.unfitness),
+            priority: health.as_ref().map(|health| health.priority).filter(|priority| *priority > 0),
             problems: problems.iter().map(ProblemJson::from).collect(),
         })?;
     } else {
@@ -117,6 +121,12 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
     if let Some(health) = health {
         if !health.write_time.is_zero() {
             println!("disk       the last write took {} ms", health.write_time.as_millis());
+        }
+        if health.priority > 0 {
+            println!("priority   {}", health.priority);
+        }
+        if let Some(unfitness) = health.unfitness {
+            println!("           ATTENTION: this node is unfit to lead, because {unfitness}");
         }
         let Integrity { scrub_rate, passes, remaining_bytes, repaired_batches, .. } = health.integrity;
         if scrub_rate > 0 {
@@ -154,6 +164,11 @@ struct StatusJson<'a> {
     /// Progress of the transfer of a state on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
+    /// Reason why the node is unfit to lead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfitness: Option<Unfitness>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<u8>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<ProblemJson>,
 }

@@ -307,6 +307,7 @@ fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
         NodeRequest::ScrubRate(rate) => {
             (format!("limit the scrub to {rate} bytes per second").into(), Logged::Plain)
         }
+        NodeRequest::Priority(priority) => (format!("set the priority to {priority}").into(), Logged::Plain),
         NodeRequest::Export(_, ExportRequest::Begin { .. }) => ("export the state".into(), Logged::Plain),
         NodeRequest::Export(..) => ("continue an export".into(), Logged::Nothing),
         NodeRequest::Policy => ("read the access policy".into(), Logged::Plain),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
 use super::status::NotReady;
+use super::unfitness::Unfitness;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
 
@@ -43,6 +44,10 @@ pub struct Health {
     pub pending_joins: Vec<PendingJoin>,
     /// The progress of the scrub, and the damaged and repaired records.
     pub integrity: Integrity,
+    /// Why the node is not [fit to lead](crate::guide::consensus#fitness-to-lead) at this moment.
+    pub unfitness: Option<Unfitness>,
+    /// The node's priority for the leadership.
+    pub priority: u8,
 }
 
 /// What a node has [verified and repaired](crate::guide::damage) since it started.

@@ -13,6 +13,7 @@ use super::message::Message;
 use super::problem::Problem;
 use super::request::{Caller, Reply, Request};
 use super::status::{Halt, LinkState};
+use super::unfitness::Unfitness;
 use crate::base::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
 use crate::base::payload;
 use crate::base::time::WallSeconds;
@@ -331,5 +332,13 @@ pub enum Event {
     MessageDenied {
         /// Sender of the message.
         from: NodeId,
+    },
+    /// This leader transfers its leadership to a voter that is [fitter](crate::guide::consensus#fitness-to-lead).
+    #[non_exhaustive]
+    Resigning {
+        /// That voter.
+        to: NodeId,
+        /// What is wrong with this node, or `None` if the voter only has a higher priority.
+        unfitness: Option<Unfitness>,
     },
 }

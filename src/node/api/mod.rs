@@ -12,6 +12,7 @@ mod said;
 pub(super) mod start_error;
 pub(super) mod stats;
 mod status;
+mod unfitness;
 
 pub use self::health::{Health, Integrity};
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
@@ -24,3 +25,4 @@ pub use self::status::{
     GossipMember, GossipStatus, Halt, LinkState, MemberStatus, Members, NotReady, Outdated, Part, PeerStatus,
     RaftStatus, StateMachineFailure, Status,
 };
+pub use self::unfitness::Unfitness;

@@ -61,6 +61,7 @@ pub(super) enum Tagged {
     Sender(Sender),
     /// No longer in use. Release 0.1.3 rejects it.
     Reserved,
+    Priority(u8),
 }
 
 impl Tagged {

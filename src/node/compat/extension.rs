@@ -12,6 +12,7 @@ use crate::base::codec;
 use crate::base::id::NodeId;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::ClusterTime;
+use crate::node::protocol::fitness::Fitness;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
 const LISTING: u32 = 3;
@@ -22,6 +23,7 @@ const INTRODUCTION: u32 = 3;
 const BEHIND: u32 = 7;
 const INITIAL_STATE: u32 = 8;
 const OLDER_CLUSTER: u32 = 11;
+const FITNESS: u32 = 64;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -33,6 +35,7 @@ pub(super) enum Extension {
     /// Follows an introduction. Releases that do not know it read only the first extension.
     InitialState(u64),
     Behind,
+    Fitness(Fitness),
     OlderCluster {
         node: NodeId,
         is_final: bool,
@@ -50,6 +53,7 @@ impl Extension {
             Extension::Introduction { rules, asks } => control(INTRODUCTION, &(rules, asks)),
             Extension::InitialState(hash) => control(INITIAL_STATE, hash),
             Extension::Behind => control(BEHIND, &()),
+            Extension::Fitness(fitness) => control(FITNESS, fitness),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -65,6 +69,7 @@ impl Extension {
                 INTRODUCTION => Extension::Introduction { rules: take(&mut entry)?, asks: take(&mut entry)? },
                 INITIAL_STATE => Extension::InitialState(take(&mut entry)?),
                 BEHIND => Extension::Behind,
+                FITNESS => Extension::Fitness(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

@@ -48,7 +48,8 @@ impl Health {
         let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
         let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
-        fields.with(&problems).with(&self.write_time).with(&self.pending_joins).with(&self.integrity)
+        let fields = fields.with(&problems).with(&self.write_time).with(&self.pending_joins);
+        fields.with(&self.integrity).with(&self.unfitness).with(&self.priority)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
@@ -68,6 +69,8 @@ impl Health {
             write_time: fields.field(9).unwrap_or_default(),
             pending_joins: fields.field(10).unwrap_or_default(),
             integrity: fields.field(11).unwrap_or_default(),
+            unfitness: fields.field(12).unwrap_or_default(),
+            priority: fields.field(13).unwrap_or_default(),
         })
     }
 }
@@ -77,7 +80,7 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::node::Integrity;
+    use crate::node::{Integrity, Unfitness};
 
     #[test]
     fn an_unknown_field_does_not_hide_the_others() {
@@ -101,6 +104,8 @@ mod tests {
             write_time: Duration::from_secs(1),
             pending_joins: Vec::new(),
             integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
+            unfitness: Some(Unfitness::Behind),
+            priority: 3,
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

@@ -95,6 +95,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             encode_extensions(CallId { boot, ..no_call }, at, extensions)
         }
         PeerMessage::Behind => encode_extensions(no_call, at, [Extension::Behind]),
+        PeerMessage::Fitness(fitness) => encode_extensions(no_call, at, [Extension::Fitness(fitness)]),
         PeerMessage::OlderCluster { node, is_final } => {
             encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
         }
@@ -138,6 +139,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         }
         Extension::InitialState(_) => return None,
         Extension::Behind => PeerMessage::Behind,
+        Extension::Fitness(fitness) => PeerMessage::Fitness(fitness),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }

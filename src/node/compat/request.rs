@@ -53,6 +53,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::AwaitApplied(index) => NodeRequest::AwaitApplied(index),
         Tagged::Export(key, request) => NodeRequest::Export(key, request),
         Tagged::ScrubRate(rate) => NodeRequest::ScrubRate(rate),
+        Tagged::Priority(priority) => NodeRequest::Priority(priority),
         Tagged::Policy => NodeRequest::Policy,
         Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
         Tagged::RoomIsBack
@@ -79,6 +80,7 @@ impl NodeRequest {
             NodeRequest::AwaitApplied(index) => Tagged::AwaitApplied(index),
             NodeRequest::Export(key, request) => Tagged::Export(key, request),
             NodeRequest::ScrubRate(rate) => Tagged::ScrubRate(rate),
+            NodeRequest::Priority(priority) => Tagged::Priority(priority),
             NodeRequest::Policy => Tagged::Policy,
             NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
         })
@@ -97,6 +99,13 @@ impl Request {
         Request::QueryStale { query: bytes }
     }
 
+    /// Returns whether this request asks for a part of a backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_export(&self) -> bool {
+        matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
+    }
+
     /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.
     #[must_use]
     pub fn snapshot() -> Request {
@@ -109,6 +118,14 @@ impl Request {
     #[must_use]
     pub fn scrub_rate(bytes_per_second: u64) -> Request {
         NodeRequest::ScrubRate(bytes_per_second).into()
+    }
+
+    /// Creates a request that sets the [priority](crate::guide::consensus#fitness-to-lead) of a node until it restarts.
+    ///
+    /// The fit voter with the highest priority becomes the leader. The default is 0. Only operators and members may send the request.
+    #[must_use]
+    pub fn priority(priority: u8) -> Request {
+        NodeRequest::Priority(priority).into()
     }
 }
 

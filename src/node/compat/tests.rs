@@ -62,9 +62,13 @@ impl Golden {
 
     /// Asserts that a value is encoded as it was, and returns what those bytes decode to.
     fn check<T: DeserializeOwned + Serialize>(&mut self, name: &str, encoded: &T) -> T {
-        let bytes = self.0.remove(name).unwrap_or_else(|| panic!("the file has no {name}"));
+        let bytes = self.take(name);
         assert_eq!(codec::encode(encoded), bytes, "{name}");
         codec::decode(&bytes).unwrap()
+    }
+
+    fn take(&mut self, name: &str) -> Vec<u8> {
+        self.0.remove(name).unwrap_or_else(|| panic!("the file has no {name}"))
     }
 
     fn finish(self) {
@@ -117,6 +121,7 @@ fn requests_keep_their_bytes() {
 #[test]
 fn replies_keep_their_bytes() {
     let mut golden = Golden::of("reply");
+    let released_health: Reply = codec::decode(&golden.take("health")).unwrap();
     let mut check = |name, reply: NodeReply<'_>| golden.check(name, &reply::encode(&reply, INDEX));
     assert_eq!(check("empty", NodeReply::Empty).node_answer(), Some(()));
     let status = MachineStatus {
@@ -140,9 +145,17 @@ fn replies_keep_their_bytes() {
         write_time: SECOND,
         pending_joins: Vec::new(),
         integrity: Integrity::default(),
+        unfitness: None,
+        priority: 0,
     };
-    let reply = check("health", NodeReply::Health(&status, &health));
-    assert_eq!((reply.node_answer(), Health::of_reply(&reply)), (Some(status), Some(health)));
+    // The health has gained fields at its end, which a release skips.
+    let fields = |reply: &Reply| reply.node_answer::<(MachineStatus, Vec<Vec<u8>>)>().unwrap().1;
+    let reply = reply::encode(&NodeReply::Health(&status, &health), INDEX);
+    assert!(fields(&reply).starts_with(&fields(&released_health)));
+    assert_eq!(
+        (released_health.node_answer(), Health::of_reply(&released_health)),
+        (Some(status), Some(health))
+    );
     let pending = EnrollmentResponse::Pending;
     assert_eq!(check("enrollment", NodeReply::Enrollment(&pending)).node_answer(), Some(pending));
     let reply =

@@ -2,8 +2,10 @@
 //!
 //! The context does not depend on any part. A part borrows it for the duration of one call.
 
+mod fitness;
 mod outputs;
 mod peers;
+mod reports;
 pub(super) mod work;
 
 use core::time::Duration;
@@ -11,6 +13,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use self::reports::Reports;
 use super::gate::Gate;
 use super::membership::links::Links;
 use super::requests::policy::LoggedPolicy;
@@ -70,6 +73,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) timer: Option<ClusterTime>,
     pub(super) gate: Gate,
     pub(super) links: Links,
+    pub(super) reports: Reports,
     pub(super) replies: Replies,
     pub(super) jobs: J,
     /// Whether something large waits for a job that frees it.
@@ -106,6 +110,7 @@ impl<R, J> Context<R, J> {
             timer: self.timer,
             gate: self.gate.clone(),
             links: self.links.clone(),
+            reports: self.reports.clone(),
             replies: self.replies.clone(),
             has_garbage: self.has_garbage,
             stats: self.stats.clone(),
@@ -147,6 +152,7 @@ impl Context {
             timer: None,
             gate: Gate::start(boot),
             links,
+            reports: Reports::default(),
             replies: Replies::default(),
             jobs: Jobs::default(),
             has_garbage: false,

@@ -60,7 +60,7 @@ const READ_ONLY_CALLS_MAX: usize = 1024;
 const FROZEN_MAX: usize = 32;
 /// Interval at which a call that has not returned is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Time after which a leader whose state machine has not returned transfers its leadership.
+/// Time after which any call that has not returned makes the node unfit to lead.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// A read-only call of the state machine on behalf of a caller.
@@ -241,9 +241,14 @@ impl Executor {
         self.lag(cx) >= cx.election_timeout() || self.running.as_ref().is_some_and(is_slow)
     }
 
-    /// Returns whether a call takes so long that it may never return.
-    pub(super) fn is_stuck(&self, now: Instant) -> bool {
-        self.running.as_ref().is_some_and(|running| running.since + STUCK_AFTER <= now)
+    /// Returns the part of the lag that another leader need not have.
+    ///
+    /// Slow queries follow their clients, and every node freezes its state in turn. So these count only if they may never return.
+    pub(super) fn own_lag(&self, cx: &Context) -> Duration {
+        let Some(Running { kind, since, .. }) = &self.running else { return Duration::ZERO };
+        let duration = cx.now.saturating_since(*since);
+        let counts = matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
+        if counts { duration.max(self.lag(cx)) } else { Duration::ZERO }
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.

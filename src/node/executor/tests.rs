@@ -319,7 +319,11 @@ fn a_timer_fires_at_one_index_on_all_nodes_although_its_leader_has_stopped() {
     let leader = cluster.leader();
     let last = cluster.nodes[&leader].indexes().unwrap().last;
     cluster.pass(15 * SECOND);
-    assert_eq!(cluster.nodes[&leader].indexes().unwrap().last, last, "nothing polls");
+    assert_eq!(
+        cluster.nodes[&leader].indexes().unwrap().last.value(),
+        last.value() + 3,
+        "one entry in five seconds"
+    );
     assert_eq!(read(&mut cluster, leader, ""), "");
     cluster.pass(10 * SECOND);
     start(&mut cluster, first, Binary::Correct);
@@ -415,4 +419,26 @@ fn a_caller_can_wait_until_its_node_has_applied_an_index() {
     assert_eq!(cluster.replies, []);
     execute(&mut cluster, &[follower]);
     assert!(matches!(&cluster.replies[..], [(_, Reply::Answer { applied, .. })] if *applied >= at.index));
+}
+
+#[test]
+fn restart_of_all_nodes_does_not_delay_a_timer() {
+    for (is_graceful, lost) in [(true, Duration::ZERO), (false, 5 * SECOND)] {
+        let mut cluster = offloaded(Binary::Correct, Limits::default());
+        cluster.execute("alarm");
+        cluster.pass(23 * SECOND);
+        if is_graceful {
+            cluster.input(cluster.leader(), crate::node::Input::Leave);
+            cluster.settle();
+        }
+        for node in 1..=3 {
+            cluster.stop(node);
+        }
+        for node in 1..=3 {
+            start(&mut cluster, node, Binary::Correct);
+        }
+        // The timer has 6 s left, and the election takes less than 2 s.
+        cluster.pass(8 * SECOND + lost);
+        assert!(cluster.nodes[&1].state_machine().text.starts_with("rung"), "graceful: {is_graceful}");
+    }
 }

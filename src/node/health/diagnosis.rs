@@ -28,6 +28,8 @@ const QUIET_REVIEWS: u32 = 3;
 const PATIENCE_REVIEWS: u32 = 10;
 /// Reviews after which a node that is not ready has a problem.
 const UNREADY_REVIEWS: u32 = 60;
+/// Reviews without a write after which the earlier writes no longer show that the disk is slow.
+const WRITES_VALID_REVIEWS: u32 = 10;
 /// Protocol periods after which gossip must have reached a connected node.
 const GOSSIP_PERIODS: u32 = 15;
 
@@ -37,6 +39,8 @@ pub(in crate::node) struct Diagnosis {
     reviews_at: Instant,
     /// Durations of the last writes, the latest first.
     writes: [Duration; 3],
+    /// Time at which the last one has completed.
+    written_at: Instant,
     peers: BTreeMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready: u32,
@@ -71,10 +75,16 @@ impl Diagnosis {
         self.writes[0].max(cx.write_time().unwrap_or_default())
     }
 
+    /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
+    pub(in crate::node) fn sync_time(&self, cx: &Context) -> Duration {
+        self.writes.into_iter().min().max(cx.write_time()).unwrap_or_default()
+    }
+
     /// Records that the write in flight has completed.
     pub(in crate::node) fn note_written(&mut self, cx: &Context) {
         self.writes.rotate_right(1);
         self.writes[0] = cx.write_time().unwrap_or_default();
+        self.written_at = cx.now;
     }
 
     /// Records that a message of a peer has arrived.
@@ -100,6 +110,9 @@ impl Diagnosis {
     /// Updates the problems, and reports the changes.
     pub(in crate::node) fn review(&mut self, cx: &mut Context, ready: Result<(), NotReady>) {
         self.reviews_at = cx.now + cx.election_timeout();
+        if self.written_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
+            self.writes[1..].fill(Duration::ZERO);
+        }
         self.observe_peers(cx);
         self.unready = if ready.is_ok() { 0 } else { self.unready.saturating_add(1) };
         let mut found = Vec::from_iter(self.disk_problem(cx));

@@ -22,6 +22,8 @@ impl<S: StateMachine> Node<S> {
             write_time: self.state.diagnosis.write_time(&self.cx),
             pending_joins: pending_joins(&self.cx),
             integrity: self.state.repair.integrity(),
+            unfitness: self.unfitness(),
+            priority: self.state.leadership.priority,
         }
     }
 

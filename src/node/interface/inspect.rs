@@ -149,6 +149,7 @@ impl<S: StateMachine> Node<S> {
         let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
         leaving.since.is_some()
             && has_answered
+            && self.state.lease_timer.is_durable(cx)
             && has_left_partitions(cx)
             && has_left_gossip(cx)
             && !is_needed()

@@ -3,6 +3,7 @@
 pub(super) mod changes;
 pub(super) mod gossip;
 pub(super) mod join;
+pub(super) mod leadership;
 pub(super) mod leaving;
 pub(super) mod links;
 pub(super) mod other_cluster;

@@ -16,6 +16,7 @@ use crate::node::health::readiness::Readiness;
 use crate::node::membership::changes::MemberTracker;
 use crate::node::membership::gossip::GossipState;
 use crate::node::membership::join::JoinState;
+use crate::node::membership::leadership::Leadership;
 use crate::node::membership::leaving::Leaving;
 use crate::node::membership::other_cluster::OtherClusters;
 use crate::node::partitions::controller::Control;
@@ -68,6 +69,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) metadata_cache: MetadataCache,
     pub(in crate::node) readiness: Readiness,
     pub(in crate::node) diagnosis: Diagnosis,
+    pub(in crate::node) leadership: Leadership,
     pub(in crate::node) leaving: Leaving,
 }
 
@@ -77,7 +79,7 @@ macro_rules! for_each_part {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads waiting_queries forwards transfers join other_clusters tracker gossiping heartbeat
             control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
-            replica_host repair metadata_cache readiness diagnosis leaving)
+            replica_host repair metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;

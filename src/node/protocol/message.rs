@@ -6,6 +6,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::fitness::Fitness;
 use super::request::Submitted;
 use crate::application::state_machine::Rules;
 use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, Term, Token};
@@ -75,6 +76,8 @@ pub(crate) enum PeerMessage {
     Introduction(Introduction),
     /// Tells the leader that the sender's state machine is behind.
     Behind,
+    /// Tells the leader, or another voter, how well the sender would lead.
+    Fitness(Fitness),
     /// Tells a follower that this node leads an older cluster of the same name.
     OlderCluster {
         node: NodeId,

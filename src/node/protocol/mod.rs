@@ -10,6 +10,7 @@
 //! The source of an input decides its type, so a caller cannot send what only a job or the driver may. These types have no
 //! encoding of their own: [`compat`](super::compat) translates them from and to the released types and the wire.
 
+pub(crate) mod fitness;
 pub(crate) mod job;
 pub(crate) mod message;
 pub(crate) mod request;

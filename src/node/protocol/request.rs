@@ -81,6 +81,7 @@ pub(crate) enum NodeRequest {
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
+    Priority(u8),
     /// Return the access policy, with a linearizable read.
     Policy,
     /// Change the access policy. The reply is [`Reply::Done`](crate::node::Reply::Done), or [`NodeReply::PolicyError`].

@@ -23,6 +23,8 @@ use crate::raft::{self, Decline, Position};
 
 /// Maximum number of command bytes in one proposal, unless a single command is larger.
 const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
+/// Number of longest election timeouts for which a leader that has transferred its leadership waits for its entries.
+const SUCCESSOR_FACTOR: u32 = 2;
 
 /// Proposals in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -31,6 +33,8 @@ pub(in crate::node) struct Proposals {
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index, with the term in which they were appended.
     appended: BTreeMap<LogIndex, (Term, RequestId)>,
+    /// Time until which this former leader waits for its successor to commit them.
+    awaits_until: Option<Instant>,
     last_foreign: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
     foreign: BTreeMap<RequestId, (NodeId, CallId)>,
@@ -79,6 +83,13 @@ impl Proposals {
         }
     }
 
+    /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
+    fn give_up_uncertain(&mut self, cx: &mut Context) {
+        let certain =
+            cx.indexes().filter(|_| cx.is_offloaded).map(|indexes| indexes.commit.min(indexes.persisted));
+        self.give_up_after(cx, certain.unwrap_or_default());
+    }
+
     /// Answers the callers of the entries after an index: their outcome is unknown.
     fn give_up_after(&mut self, cx: &mut Context, index: LogIndex) {
         for (_, id) in self.appended.split_off(&index.next()).into_values() {
@@ -125,7 +136,10 @@ impl Proposals {
     pub(in crate::node) fn note_appended(&mut self, cx: &mut Context, first: Position, ids: Vec<RequestId>) {
         let mut index = first.index;
         for id in ids {
-            self.appended.insert(index, (first.term, id));
+            if let Some((_, replaced)) = self.appended.insert(index, (first.term, id)) {
+                let reply = cx.unknown();
+                self.answer(cx, replaced, reply);
+            }
             cx.stats.appended += 1;
             index = index.next();
         }
@@ -177,12 +191,15 @@ impl Proposals {
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let queued = self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due));
-        queued.into_iter().chain(self.throttle.deadline()).min()
+        queued.into_iter().chain(self.throttle.deadline()).chain(self.awaits_until).min()
     }
 
     /// The drain after the timeout proposes the commands that are due.
     fn handle_timeout(&mut self, cx: &mut Context) {
         self.throttle.forget_reports(cx.now);
+        if self.awaits_until.take_if(|until| *until <= cx.now).is_some() && !cx.leads() {
+            self.give_up_uncertain(cx);
+        }
     }
 
     /// A snapshot has replaced the entries that callers still waited for.
@@ -194,11 +211,14 @@ impl Part for Proposals {
         self.give_up_after(cx, LogIndex::default());
     }
 
-    /// A former leader does not know whether its entries will be committed. Those that only wait for the executor will be.
+    /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
-        let certain =
-            cx.indexes().filter(|_| cx.is_offloaded).map(|indexes| indexes.commit.min(indexes.persisted));
-        self.give_up_after(cx, certain.unwrap_or_default());
+        let last = self.appended.last_key_value();
+        if last.is_some_and(|(_, (term, _))| cx.transferred_in == Some(*term)) {
+            self.awaits_until.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_FACTOR);
+        } else {
+            self.give_up_uncertain(cx);
+        }
         self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, true);
         for (id, _) in self.queued.take() {
             let reply = cx.reject(Rejection::NotLeader { leader: None, address: None });

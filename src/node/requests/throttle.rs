@@ -46,7 +46,7 @@ impl Throttle {
     }
 
     /// Returns the average time of a command.
-    fn cost(&self) -> Duration {
+    pub(in crate::node) fn cost(&self) -> Duration {
         let (time, sixteenths) = self.spent;
         time.saturating_mul(16).checked_div(sixteenths).unwrap_or_default()
     }
@@ -79,7 +79,7 @@ impl Throttle {
         }
     }
 
-    pub(in crate::node) fn is_behind(&self, cx: &Context, node: NodeId) -> bool {
+    fn is_behind(&self, cx: &Context, node: NodeId) -> bool {
         self.behind.get(&node).is_some_and(|until| cx.now < *until)
     }
 

@@ -228,17 +228,6 @@ impl<S: StateMachine> Node<S> {
             self.state.proposals.answer(&mut self.cx, id, reply);
         }
     }
-
-    /// Transfers the leadership if the state machine hangs, and that of the successor does not.
-    pub(in crate::node) fn hand_over_if_stuck(&mut self) {
-        if self.state.executor.is_stuck(self.cx.now)
-            && self.cx.leads()
-            && let Some(successor) = self.state.tracker.successor(&self.cx, None)
-            && !self.state.proposals.throttle.is_behind(&self.cx, successor)
-        {
-            self.cx.handle_raft(raft::Input::HandOver(successor));
-        }
-    }
 }
 
 /// Keeps the entries before the first timer, or else that timer alone. The commands before a slow timer are then answered

@@ -10,9 +10,17 @@ use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, r
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
 use crate::node::{CallId, Caller, Event, Halt, Life, Node, Notice, Peer};
+use crate::partition::controller::Heartbeat;
 use crate::raft::{self, Membership, Recovered};
 
 impl<S: StateMachine> Node<S> {
+    /// Heartbeat -> controller, or registrations in a cluster without partitioning.
+    pub(super) fn handle_heartbeat(&mut self, from: NodeId, beat: Heartbeat) {
+        if let Some(registration) = self.state.control.handle_heartbeat(&mut self.cx, from, beat) {
+            self.state.registrations.note_features(&mut self.cx, &registration);
+        }
+    }
+
     pub(super) fn route_formation(&mut self, output: formation::Output) {
         match output {
             formation::Output::Record(standing) => self.record_standing(standing),

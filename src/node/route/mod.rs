@@ -8,6 +8,7 @@ mod answers;
 mod apply;
 mod executor;
 mod inputs;
+mod leadership;
 mod membership;
 mod requests;
 mod snapshots;
@@ -17,7 +18,6 @@ use super::executor::host::ClientPayload;
 use super::health::readiness::answer_probe;
 use super::membership::join::is_to_us;
 use super::parts::Part;
-use super::parts::state::State;
 use super::requests::authority::{Rank, is_revoked};
 use super::{Caller, Event, LinkState, Node, Notice, Output, Peer};
 use crate::application::access::Permissions;
@@ -55,8 +55,7 @@ impl<S: StateMachine> Node<S> {
         }
         self.route_gossip();
         if let Some(beat) = self.state.heartbeat.beat_if_urgent(&mut self.cx) {
-            let State { control, registrations, .. } = &mut self.state;
-            control.handle_heartbeat(&mut self.cx, registrations, beat.registration.node, beat);
+            self.handle_heartbeat(beat.registration.node, beat);
         }
         if self.halted.is_some() {
             return;
@@ -290,7 +289,7 @@ impl<S: StateMachine> Node<S> {
                 }
                 state.join.handle_notice(cx, from, notice);
             }
-            PeerMessage::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
+            PeerMessage::Beat(beat) => self.handle_heartbeat(from, *beat),
             PeerMessage::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
             PeerMessage::Replicas(traffic) => {
@@ -331,7 +330,11 @@ impl<S: StateMachine> Node<S> {
                 state.readiness.handle_answer(cx, from, probe, commit)
             }
             PeerMessage::Introduction(introduction) => state.binary_versions.meet(cx, from, introduction),
-            PeerMessage::Behind => state.proposals.throttle.note_behind(cx, from),
+            PeerMessage::Behind => {
+                state.proposals.throttle.note_behind(cx, from);
+                cx.note_lag(from);
+            }
+            PeerMessage::Fitness(fitness) => cx.note_fitness(from, fitness),
             PeerMessage::OlderCluster { node, is_final } => {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
             }

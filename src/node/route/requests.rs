@@ -50,6 +50,10 @@ impl<S: StateMachine> Node<S> {
             RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
+            // The copy of a client would be as far behind as this node.
+            RemoteRequest::FollowMetadata { .. } if state.readiness.is_lagging_follower(cx) => {
+                cx.refuse_request(id, Rejection::Unconfirmed)
+            }
             RemoteRequest::FollowMetadata { after }
                 if cx.raft.is_none() || after < state.watchers.last_news() =>
             {
@@ -93,6 +97,10 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::Health => self.health_reply(),
             NodeRequest::ScrubRate(rate) => {
                 self.state.repair.set_scrub_rate(self.cx.now, rate);
+                self.cx.node_reply(&NodeReply::Empty)
+            }
+            NodeRequest::Priority(priority) => {
+                self.state.leadership.priority = priority;
                 self.cx.node_reply(&NodeReply::Empty)
             }
             _ if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
@@ -220,6 +228,7 @@ impl<S: StateMachine> Node<S> {
         ) {
             (false, Ok(())) => return self.state.proposals.push(&self.cx, id, submitted),
             (false, Err(rejection)) => rejection,
+            (true, _) if self.state.leadership.has_rival() => Rejection::HandingOver,
             (true, _) => Rejection::DiskFull,
         };
         let reply = self.cx.reject(rejection);

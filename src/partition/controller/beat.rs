@@ -1,4 +1,6 @@
-//! What the controller knows of a node: its heartbeats, and its state in gossip.
+//! What the controller knows of a node: its heartbeats, its speed, and its state in gossip.
+
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,15 @@ pub struct NodeObservation {
     pub token: Option<Token>,
     /// State of the node in SWIM, if it is known there.
     pub hint: Option<Hint>,
+}
+
+/// How fast a node would serve as a leader.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Speed {
+    /// Time that a request would take.
+    pub(crate) delay: Duration,
+    /// If the node is unfit, the delay below which another one should take over.
+    pub(crate) delay_to_beat: Option<Duration>,
 }
 
 /// The state of a node according to SWIM.

@@ -43,9 +43,10 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `beat` | heartbeats, and the hints from gossip |
+//! | `beat` | heartbeats, reports of fitness, and the hints from gossip |
 //! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
 //! | `verdict` | the decision about each node, and its reason |
+//! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
 //! | `moves` | submitting, carrying out and canceling plans; evacuating nodes |
 //! | `progress` | the controller's progress through a plan |
 //! | `search` | computing an evacuation plan, in the controller or in the driver |
@@ -54,11 +55,12 @@
 //! # Scope
 //!
 //! The controller does not choose the new leader in a failover: every node derives it deterministically when it applies
-//! the fencing command. The controller only moves leadership back to the preferred leader afterwards. It does not
+//! the fencing command. The controller only moves leaderships between replicas that are in sync. It does not
 //! decide which replicas are in sync either, which is the job of the partition leaders.
 
 mod beat;
 mod explain;
+mod leaders;
 mod moves;
 mod progress;
 mod search;
@@ -70,6 +72,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::beat::Speed;
 pub use self::beat::{Heartbeat, Hint, Life, NodeObservation};
 pub use self::explain::Explanation;
 pub use self::moves::schedule;
@@ -86,10 +89,9 @@ pub type Sight = NodeObservation;
 
 use self::progress::Moves;
 use self::watch::Watch;
-use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal, Why};
+use super::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
 use crate::base::id::{LogIndex, NodeId, PartitionId};
-use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 
 /// Timeouts and limits of the controller. All nodes of a cluster should use the same values.
@@ -195,12 +197,6 @@ impl Settings {
 const REVIEWS_PER_BEAT: u32 = 4;
 /// Number of heartbeat intervals after which an unanswered command is proposed again.
 const RETRY_AFTER_BEATS: u32 = 2;
-/// Maximum number of partitions whose leadership is moved back in one review.
-const ELECTIONS_AT_ONCE: usize = 64;
-/// Maximum number of partitions that are examined for that in one review.
-const PARTITIONS_AT_ONCE: usize = 10_000;
-/// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
-const SETTLES_AFTER: u32 = 5;
 
 /// Subject of a command. For each subject, at most one command is in progress at a time.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -210,7 +206,7 @@ enum Subject {
     Plan,
 }
 
-/// Progress in returning the preferred leaderships of one node.
+/// Progress in examining the leaderships of one node.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct LeaderRebalance {
     node: NodeId,
@@ -244,8 +240,8 @@ pub struct Controller {
     /// Times of recent fencings of nodes that seemed gone.
     fences: VecDeque<Instant>,
     is_braking: bool,
-    /// Node whose preferred leaderships are being returned.
-    returning: Option<LeaderRebalance>,
+    /// Node whose leaderships are being examined.
+    examined: Option<LeaderRebalance>,
     moves: Moves,
 }
 
@@ -261,7 +257,7 @@ impl Controller {
             in_progress: BTreeMap::new(),
             fences: VecDeque::new(),
             is_braking: false,
-            returning: None,
+            examined: None,
             moves: Moves::start(now),
         }
     }
@@ -313,15 +309,8 @@ impl Controller {
         for delta in deltas {
             if let Delta::Partition(id) = delta
                 && let Some(partition) = metadata.partition(*id)
-                && let Some(first) = partition.replicas.first()
-                && partition.leader != Some(*first)
-                && let Some(watch) = self.watches.get_mut(first)
             {
-                watch.is_settled = false;
-                if let Some(returning) = self.returning.as_mut().filter(|returning| returning.node == *first)
-                {
-                    returning.is_settled = false;
-                }
+                self.note_leader(partition);
             }
         }
     }
@@ -362,7 +351,7 @@ impl Controller {
         self.in_progress.retain(|_, (again, _)| *again > now);
         self.watch_states(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observation);
-        commands.extend(self.return_leaders(now, metadata));
+        commands.extend(self.move_leaders(now, metadata));
         commands.extend(self.reconcile_plan(now, metadata, observation));
         commands.retain(|command| self.ask(now, command));
         Review { commands, is_braking: self.is_braking }
@@ -423,54 +412,6 @@ impl Controller {
         let last = self.fences.back();
         let is_free = last.is_none_or(|at| now.saturating_since(*at) >= self.settings.beat_interval);
         usize::from(is_free && !is_under_way)
-    }
-
-    /// Proposes to return leaderships to nodes that are back, for the partitions that they are preferred for.
-    ///
-    /// It processes one node after the other, and limits the work per review, so that a review stays short however many
-    /// replicas a node has.
-    fn return_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
-        let settles_after = self.settings.beat_interval * SETTLES_AFTER;
-        let is_due = |(node, watch): &(&NodeId, &Watch)| {
-            let is_ready = watch.active_for(now).is_some_and(|active| active >= settles_after);
-            let is_draining = metadata.node(**node).is_none_or(|record| record.is_draining);
-            !watch.is_settled && is_ready && !is_draining
-        };
-        let mut due: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
-        let first = self.returning.map_or(0, |returning| due.partition_point(|node| *node < returning.node));
-        due.rotate_left(first);
-        let (mut commands, mut looked_at) = (Vec::new(), 0);
-        for node in due {
-            let begins = LeaderRebalance { node, after: None, is_settled: true };
-            let mut returning = self.returning.filter(|returning| returning.node == node).unwrap_or(begins);
-            for id in metadata.partitions_behind(node, returning.after) {
-                if looked_at >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
-                    || commands.len() >= ELECTIONS_AT_ONCE
-                {
-                    self.returning = Some(returning);
-                    return commands;
-                }
-                looked_at += 1;
-                returning.after = Some(id);
-                let Some(partition) = metadata.partition(id) else { continue };
-                if partition.replicas.first() != Some(&node) || partition.leader == Some(node) {
-                    continue;
-                }
-                returning.is_settled = false;
-                // A designated leader may have records that a follower needs and the preferred one cannot read.
-                let is_needed =
-                    partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
-                if partition.leader.is_some() && partition.in_sync.contains(&node) && !is_needed {
-                    let (epoch, election) = (partition.epoch, Election::Preferred);
-                    commands.push(Command::ElectLeader { partition: id, epoch, election });
-                }
-            }
-            if let Some(watch) = self.watches.get_mut(&node) {
-                watch.is_settled = returning.is_settled;
-            }
-            self.returning = None;
-        }
-        commands
     }
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Heartbeat;
+use super::{Heartbeat, Speed};
 use crate::base::id::{BootId, Token};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -32,6 +32,19 @@ impl HeartbeatSender {
     }
 }
 
+/// The periods in which a node has reported that it is unfit to lead.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(super) struct UnfitPeriods {
+    /// Start of the present one.
+    pub since: Option<Instant>,
+    /// Whether it has lasted long enough for the node to lose its leaderships.
+    pub has_lasted: bool,
+    /// Number of recent ones that have.
+    pub count: u32,
+    /// Time before which the node gets no leadership.
+    pub waits_until: Instant,
+}
+
 /// What the controller remembers of a node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Watch {
@@ -45,6 +58,8 @@ pub(super) struct Watch {
     pub last_fence: Option<Instant>,
     /// Whether the node leads all partitions that it is preferred for.
     pub is_settled: bool,
+    pub speed: Speed,
+    pub unfit: UnfitPeriods,
     fenced_since: Option<Instant>,
     active_since: Option<Instant>,
 }

@@ -125,6 +125,7 @@ impl From<NodeBuilder> for NodeSettings {
             connections: limits,
             recorder,
             scrub_rate: None,
+            priority: 0,
             shared: None,
         }
     }

@@ -156,6 +156,7 @@ impl NodeSettings {
         let gossip_bind =
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
         let gossip = gossip_bind.map(listen).transpose()?;
+        folder.begin_service()?;
         drop(inside);
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };
@@ -182,7 +183,7 @@ impl NodeSettings {
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
         let _inside = span.enter();
-        let NodeSettings { config, credentials, connections, recorder, scrub_rate, .. } = self;
+        let NodeSettings { config, credentials, connections, recorder, scrub_rate, priority, .. } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
         let (mut handle, receiver) = inbox();
         let inputs = handle.separate_inputs();
@@ -191,6 +192,7 @@ impl NodeSettings {
         let seed = seams.entropy.child("node", 0);
         let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
         node.offload();
+        node.set_priority(priority);
         if let Some(rate) = scrub_rate {
             node.set_scrub_rate(rate);
         }

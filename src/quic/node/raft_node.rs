@@ -460,6 +460,21 @@ impl RaftNode {
         Health::of_reply(&self.running.handle.request(Caller::Operator, NodeRequest::Health.into()).await?)
     }
 
+    /// Sets the [priority](crate::guide::consensus#fitness-to-lead) of this node for the leadership, until it stops.
+    ///
+    /// The fit voter with the highest priority becomes the leader within some seconds. The default is 0, or `raft.priority` in the
+    /// configuration file.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RaftNodeError::Stopped`] if the node has stopped.
+    pub async fn set_priority(&self, priority: u8) -> Result<(), RaftNodeError> {
+        match self.running.handle.request(Caller::Operator, Request::priority(priority)).await {
+            Some(Reply::Rejected(_)) | None => Err(RaftNodeError::Stopped),
+            Some(_) => Ok(()),
+        }
+    }
+
     /// Waits until the node stops by itself, for example because it was removed or its disk failed.
     ///
     /// This method is cancel safe.
@@ -554,7 +569,7 @@ impl RaftNode {
     ///
     /// # Errors
     ///
-    /// Returns [`RaftNodeError::Driver`] with the reason if the node had already stopped by itself.
+    /// Returns [`RaftNodeError::Driver`] with the reason if the node had already stopped by itself, or if its disk hangs.
     pub async fn shutdown(mut self) -> Result<(), RaftNodeError> {
         self.client.close_gracefully().await;
         self.running.handle.shutdown().await;

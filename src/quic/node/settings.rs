@@ -29,6 +29,7 @@ pub(crate) struct NodeSettings {
     pub(crate) index_bytes: usize,
     /// Limit of the scrub in bytes per second, if it is not the default.
     pub(crate) scrub_rate: Option<u64>,
+    pub(crate) priority: u8,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
 }

@@ -230,7 +230,7 @@ impl<F: Folder> SegmentStorage<F> {
             scrub.suspect(segment);
         }
         let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
-        let named = Arc::new(Mutex::new(NamedSnapshots { current, saved: None }));
+        let named = Arc::new(Mutex::new(NamedSnapshots { current, ..NamedSnapshots::default() }));
         let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());
         let snapshot = match &replay.state.snapshot {
             Some(mark) => Some(snapshots.load("", mark.at, &mark.membership)?),

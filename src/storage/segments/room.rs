@@ -16,7 +16,7 @@ use super::index::Index;
 use super::record::record_bytes;
 use super::spares::{Creation, RESERVE, is_full, segment_name};
 use super::{SegmentStorage, gap};
-use crate::base::primitives::to_u64;
+use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;
 use crate::storage::folder::Folder;
@@ -181,9 +181,15 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
     }
 
-    /// Checks whether a disk that was full at the start has room for several segments now.
+    /// Checks whether a disk that was full at the start has room for several segments now, or else for the last snapshot that failed.
     pub(super) fn has_room_again(&mut self) -> bool {
-        let has_room = self.awaits_room && self.restock(RESERVE).unwrap_or(false);
+        let has_room = if self.awaits_room {
+            self.restock(RESERVE).unwrap_or(false)
+        } else {
+            let reserve = to_u64(RESERVE) * self.segment_bytes;
+            let free = self.folder.free_bytes().and_then(|free| free.checked_sub(reserve));
+            lock(&self.named).lacking_bytes.take_if(|bytes| Some(*bytes) <= free).is_some()
+        };
         if has_room {
             self.awaits_room = false;
             tracing::warn!("{} has room again", self.folder.place());

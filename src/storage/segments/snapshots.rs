@@ -96,6 +96,7 @@ impl<F: Folder> SnapshotFiles<F> {
             if !self.spares.give_up_one(&self.folder).map_err(|error| self.failed(&error))? {
                 // The space of the unfinished file is free again, so there is room for an empty one.
                 self.forget_others().map_err(|error| self.failed(&error))?;
+                lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
                 self.folder.create(NO_ROOM).map_err(|error| self.failed(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
@@ -120,7 +121,9 @@ impl<F: Folder> SnapshotFiles<F> {
         file.sync()?;
         self.folder.rename(UNFINISHED, &name(snapshot.at))?;
         self.folder.sync()?;
-        lock(&self.named).saved = Some(snapshot.at);
+        let mut named = lock(&self.named);
+        named.saved = Some(snapshot.at);
+        named.lacking_bytes = None;
         Ok(())
     }
 
@@ -166,4 +169,6 @@ pub(super) struct NamedSnapshots {
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) saved: Option<Position>,
+    /// Length of the last snapshot, if the disk had no room for it and has not been found to have any since.
+    pub(super) lacking_bytes: Option<u64>,
 }

@@ -24,19 +24,22 @@ use rivven_cluster::time::Instant;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A disk in memory whose writes complete at once. The write of the command `fail` fails.
+/// A disk in memory whose writes complete at once. The write of the command `fail` fails, and after the command `hang`, the disk
+/// does not close.
 #[derive(Default)]
 struct Memory {
     written: Option<WriteId>,
     fails: bool,
+    hangs: bool,
 }
 
 impl Disk for Memory {
     fn submit(&mut self, batch: WriteBatch) {
         self.written = Some(batch.id);
         let command = |entry: &Entry| command_in(entry.command()?).map(|(_, command)| command.to_vec());
-        let is_it = |entry: &Entry| command(entry).is_some_and(|command| command == b"fail");
-        self.fails = batch.entries.iter().any(is_it);
+        let has = |wanted: &[u8]| batch.entries.iter().filter_map(command).any(|command| command == wanted);
+        self.fails = has(b"fail");
+        self.hangs |= has(b"hang");
     }
 
     fn read(&mut self, _id: ReadId, _read: Read) {
@@ -58,6 +61,12 @@ impl Disk for Memory {
             return Completion::Written(id, Err(StorageError::Failed { place, reason }));
         }
         Completion::Written(id, Ok(()))
+    }
+
+    async fn close(&mut self) {
+        if self.hangs {
+            core::future::pending().await
+        }
     }
 }
 
@@ -195,4 +204,12 @@ async fn peer_message_in_a_separate_queue_does_not_wait_behind_requests() {
     let message = handle.input(Input::Unreachable(crate::support::node(2)));
     tokio::time::timeout(std::time::Duration::from_secs(1), message).await.expect("there is room for it");
     assert!(matches!(inputs.try_recv(), Ok(Inbound::Input(Input::Unreachable(_)))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_although_the_disk_hangs() {
+    let (handle, task) = start().await;
+    handle.request(Caller::Client, Request::Propose(Proposal::Command("hang".into()))).await;
+    handle.shutdown().await;
+    assert!(matches!(task.await, Ok(Err(DriverError::DiskHung(_)))));
 }

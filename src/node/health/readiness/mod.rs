@@ -124,6 +124,11 @@ impl Readiness {
         }
     }
 
+    /// Returns whether this node has a leader, but no recent proof that it keeps up with it.
+    pub(in crate::node) fn is_lagging_follower(&self, cx: &Context) -> bool {
+        !cx.leads() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
+    }
+
     fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
         if self.caught_up.is_some_and(|probed| cx.now < probed + interval(cx) * VALID_INTERVALS) {
             return Ok(());

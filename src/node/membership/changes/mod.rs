@@ -28,6 +28,7 @@
 
 pub(in crate::node) mod enrolling;
 
+use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -313,18 +314,34 @@ impl MemberTracker {
         }
     }
 
-    /// Returns the voter with the longest log among the active ones that are still voters in `next`.
+    /// Returns the fittest of the active voters that are still voters in `next`.
     fn best_successor(&self, cx: &Context, next: &Membership) -> Option<NodeId> {
-        let raft = cx.raft.as_ref()?;
+        self.successors(cx, next).first().map(|progress| progress.node)
+    }
+
+    /// Returns the active voters whose logs are caught up, the fittest first.
+    pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
+        let all = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
+        all.into_iter().filter(|it| it.matched >= cx.reports.caught_up_at).map(|it| it.node).collect()
+    }
+
+    /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
+    fn successors(&self, cx: &Context, next: &Membership) -> Vec<Progress> {
+        let Some(raft) = &cx.raft else { return Vec::new() };
         let active = self.active_members(cx);
-        let may = |progress: &Progress| {
-            progress.node != cx.config.id
-                && raft.membership().voters().contains(&progress.node)
-                && next.voters().contains(&progress.node)
-                && active.contains(&progress.node)
-        };
-        let candidates = raft.progress().into_iter().filter(may);
-        candidates.max_by_key(|progress| progress.matched).map(|progress| progress.node)
+        let mut successors = raft.progress();
+        successors.retain(|Progress { node, .. }| {
+            *node != cx.config.id
+                && raft.membership().voters().contains(node)
+                && next.voters().contains(node)
+                && active.contains(node)
+        });
+        successors.sort_by_key(|Progress { node, matched, .. }| {
+            let fitness = cx.fitness_of(*node);
+            let handicap = fitness.unfitness(&cx.config.timing, 0).map(|_| fitness.delay(0));
+            (*matched < cx.reports.caught_up_at, handicap, Reverse((fitness.priority, *matched, *node)))
+        });
+        successors
     }
 
     /// Transfers the leadership to a voter that keeps its vote after the change.

@@ -105,6 +105,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Replicas(_)
         | PeerMessage::Repair(_)
         | PeerMessage::Beat(_)
+        | PeerMessage::Fitness(_)
         | PeerMessage::Alterations(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwards { .. }

@@ -16,9 +16,9 @@ use crate::node::context::work::Work;
 use crate::node::membership::changes::enrolling::superseded;
 use crate::node::parts::Part;
 use crate::node::protocol::job::JobId;
-use crate::node::upgrades::features::Registrations;
 use crate::node::{Event, Rejection, Reply};
-use crate::partition::controller::{Controller, Heartbeat, Hint, Life, NodeObservation};
+use crate::partition::controller::{Controller, Heartbeat, Hint, Life, NodeObservation, Speed};
+use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Command};
 use crate::partition::planner::Change;
 use crate::raft::SoftState;
@@ -43,21 +43,22 @@ pub(in crate::node) struct Control {
 
 impl Control {
     /// Passes a heartbeat to the controller. A node can send heartbeats only for itself.
+    ///
+    /// Returns the registration if this node leads, but has no controller for it.
     pub(in crate::node) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
-        registrations: &Registrations,
         from: NodeId,
         beat: Heartbeat,
-    ) {
+    ) -> Option<Registration> {
         let metadata = cx.cluster_state.metadata();
         let new = &beat.registration;
         let is_sound = new.weight > 0 && new.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
         if let (true, Some(controller)) = (new.node == from && is_sound, &mut self.controller) {
             controller.hear(cx.now, beat, metadata);
-        } else if new.node == from && cx.leads() {
-            registrations.note_features(cx, &beat.registration);
+            return None;
         }
+        (new.node == from && cx.leads()).then_some(beat.registration)
     }
 
     /// Appends the ISR changes that a leader of partitions proposes.
@@ -126,6 +127,7 @@ impl Part for Control {
         let Some(mut controller) = self.controller.take() else { return };
         controller.keep_waiting(cx.now, cx.applied);
         controller.set_superseded(superseded(cx));
+        controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.reviews_at = Some(cx.now + controller.interval());
@@ -167,6 +169,11 @@ impl Part for Control {
             controller.note(cx.now, command, answer, deltas, metadata);
         }
     }
+}
+
+fn speed(cx: &Context, node: NodeId) -> Speed {
+    let fitness = cx.fitness_of(node);
+    Speed { delay: fitness.delay(0), delay_to_beat: fitness.delay_to_beat(&cx.config.timing, 0) }
 }
 
 /// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.

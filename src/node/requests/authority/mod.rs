@@ -75,7 +75,7 @@ impl Rank {
     fn to_ask(request: &NodeRequest) -> Rank {
         match request {
             NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
-            NodeRequest::Snapshot | NodeRequest::ScrubRate(_) => Rank::Member,
+            NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
             NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
             NodeRequest::Enroll(request) => match request {
                 EnrollmentRequest::Admit(_)
@@ -150,6 +150,7 @@ impl Rank {
             | PeerMessage::Repair(RepairMessage::Answer(..))
             | PeerMessage::Introduction(_)
             | PeerMessage::Behind
+            | PeerMessage::Fitness(_)
             | PeerMessage::OlderCluster { .. }
             | PeerMessage::ClusterAge { .. }
             | PeerMessage::Unknown => Rank::Client,

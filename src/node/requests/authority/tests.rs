@@ -211,6 +211,7 @@ fn extensions() -> Rows {
         NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
+        NodeRequest::Priority(_) => NodeRequest::Priority(0), MEMBERS;
         NodeRequest::Enroll(_) => NodeRequest::Enroll(EnrollmentRequest::Tokens), OPERATORS;
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
@@ -350,6 +351,7 @@ fn every_message_against_every_node() {
         PeerMessage::Repair(RepairMessage::Answer(..)) => PeerMessage::Repair(RepairMessage::Answer(repair, Vec::new())), UNLESS_REMOVED;
         PeerMessage::Introduction(_) => PeerMessage::Introduction(introduction), UNLESS_REMOVED;
         PeerMessage::Behind => PeerMessage::Behind, UNLESS_REMOVED;
+        PeerMessage::Fitness(_) => PeerMessage::Fitness(Default::default()), UNLESS_REMOVED;
         PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
         PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;

@@ -6,6 +6,9 @@
 //!
 //! A timer can run for longer than its period, and must not keep commands out. So one such entry is in the log at a time, and
 //! that of a timer waits behind the commands that the [throttle](crate::node::requests::throttle) held when it became due.
+//!
+//! The time since the last entry exists only in memory, so a restart of all nodes loses it. The leader therefore also appends the
+//! time before it shuts down, and every [`CHECKPOINT_INTERVAL`] while a session, a timer or a join token depends on it.
 
 use core::time::Duration;
 
@@ -24,6 +27,8 @@ use crate::raft::{self, SoftState};
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
 const RESOLUTION: Duration = Duration::from_millis(1);
+/// Most cluster time that a crash of all nodes loses while a deadline is pending.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The entries that this leader appends to end sessions and to fire timers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -45,6 +50,14 @@ fn timer(cx: &Context) -> Option<ClusterTime> {
     cx.timer.filter(|_| cx.metadata().feature_level() >= TIMERS)
 }
 
+/// Returns the time at which the log is to record the time again, if a deadline is pending.
+fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
+    let state = &cx.cluster_state;
+    let has_token = || state.enrollment().expiries(state.time().elapsed()).next().is_some();
+    (state.next_end().is_some() || timer(cx).is_some() || has_token())
+        .then(|| state.time().after(CHECKPOINT_INTERVAL))
+}
+
 fn is_timer_due(cx: &Context) -> bool {
     timer(cx).is_some_and(|timer| timer <= cx.cluster_time())
 }
@@ -57,6 +70,11 @@ impl LeaseTimer {
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
     pub(in crate::node) fn share_time(&mut self, cx: &Context) {
         self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= TIMERS;
+    }
+
+    /// Returns whether the entries that this leader has appended for the time are on its disk.
+    pub(in crate::node) fn is_durable(&self, cx: &Context) -> bool {
+        !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited)
     }
 
     /// Throttle -> raft: appends the entry of a timer that is due, when it is its turn.
@@ -83,7 +101,7 @@ impl Part for LeaseTimer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let (since, time) = cx.leads_since.filter(|_| cx.applied >= self.awaited)?;
         let timer = timer(cx).filter(|_| self.due_since.is_none());
-        let ends = [cx.cluster_state.next_end(), timer, self.is_shared.then_some(time)];
+        let ends = [cx.cluster_state.next_end(), timer, next_checkpoint(cx), self.is_shared.then_some(time)];
         let ends = ends.into_iter().flatten().min()?;
         Some(self.resumes_at.max(since + ends.elapsed().saturating_sub(time.elapsed())))
     }
@@ -93,6 +111,13 @@ impl Part for LeaseTimer {
         self.awaited = cx.last_index();
         self.due_since = None;
         self.share_time(cx);
+    }
+
+    fn handle_leave(&mut self, cx: &mut Context) {
+        let is_observed = self.has_queries && cx.metadata().feature_level() >= TIMERS;
+        if cx.leads() && (is_observed || next_checkpoint(cx).is_some()) {
+            self.append(cx, seal_time(cx.cluster_time()));
+        }
     }
 
     /// Appends an entry with the time if a session ends now, or lets a timer that is due wait for its turn.

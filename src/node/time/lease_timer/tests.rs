@@ -13,8 +13,8 @@ use crate::node::tests::{elected, formed_at, hear, replies, settle, start};
 use crate::node::{Caller, Input, Node, Output, Reply, Request};
 use crate::raft::Body;
 
-/// Lifetime of all sessions.
-const LIFETIME: Duration = Duration::from_secs(10);
+/// Lifetime of the sessions. They end before the time is recorded again.
+const LIFETIME: Duration = Duration::from_secs(4);
 
 /// Returns node 1 of two, which leads an idle cluster of this feature level.
 fn leader(level: u16) -> Node<KeyValue> {
@@ -49,7 +49,11 @@ fn pass(node: &mut Node<KeyValue>, time: Duration, other: fn(&mut Node<KeyValue>
 }
 
 fn open_session(node: &mut Node<KeyValue>) {
-    let request = Request::Propose(Proposal::Open { lifetime: LIFETIME });
+    open_session_for(node, LIFETIME);
+}
+
+fn open_session_for(node: &mut Node<KeyValue>, lifetime: Duration) {
+    let request = Request::Propose(Proposal::Open { lifetime });
     node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(node);
     let opened = replies(store(node));
@@ -59,6 +63,15 @@ fn open_session(node: &mut Node<KeyValue>) {
 /// Returns how many sessions are open, and how many entries the log has.
 fn progress(node: &Node<KeyValue>) -> (usize, u64) {
     (node.sessions(), node.indexes().unwrap().last.value())
+}
+
+#[test]
+fn time_is_recorded_only_while_a_deadline_is_pending() {
+    let mut node = leader(LEASES);
+    open_session_for(&mut node, CHECKPOINT_INTERVAL * 10);
+    let (_, last) = progress(&node);
+    pass(&mut node, CHECKPOINT_INTERVAL * 100, store);
+    assert_eq!(progress(&node), (0, last + 10));
 }
 
 #[test]

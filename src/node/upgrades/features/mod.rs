@@ -36,10 +36,11 @@
 //! A leader with [`Limits::lease_reads`](crate::node::Limits::lease_reads) raises the level to 3, which leases require.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::NodeId;
+use crate::base::id::{LogIndex, NodeId};
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Ordered, Proposal};
 use crate::node::context::Context;
@@ -75,6 +76,8 @@ pub(in crate::node) struct Registrations {
     asks_at: Instant,
     /// Time at which the leader of a new cluster tries it the next time.
     raises_at: Instant,
+    /// Index of the last registration of each node that this leader has appended.
+    appended: BTreeMap<NodeId, LogIndex>,
 }
 
 impl Registrations {
@@ -100,8 +103,7 @@ impl Registrations {
         if asked.is_none_or(|asked| asked >= cx.config.timing.heartbeat_interval) {
             self.asked = Some(cx.now);
             deregister_former_members(cx);
-            let own = own_features(cx);
-            cx.propose_metadata(Command::RegisterNode(own));
+            self.register(cx, own_features(cx));
         }
         Rejection::Busy
     }
@@ -128,11 +130,20 @@ impl Registrations {
     }
 
     /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
-    pub(in crate::node) fn note_features(&self, cx: &mut Context, registration: &Registration) {
+    pub(in crate::node) fn note_features(&mut self, cx: &mut Context, registration: &Registration) {
         let is_wanted = cx.config.partitioning.is_none() && self.began.is_some();
         if is_wanted && !is_registered(cx, registration) {
-            let registration = Registration { weight: 1, ..registration.clone() };
+            self.register(cx, Registration { weight: 1, ..registration.clone() });
+        }
+    }
+
+    /// Appends a registration, unless one of that node has yet to be applied. Each entry makes all unregistered nodes send theirs,
+    /// so duplicates would multiply.
+    fn register(&mut self, cx: &mut Context, registration: Registration) {
+        let node = registration.node;
+        if self.appended.get(&node).is_none_or(|index| *index <= cx.applied) {
             cx.propose_metadata(Command::RegisterNode(registration));
+            self.appended.insert(node, cx.last_index());
         }
     }
 }

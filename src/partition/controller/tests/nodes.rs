@@ -321,3 +321,37 @@ fn node_failure_takes_one_command_regardless_of_replica_count() {
     world.pass(SECOND * 5);
     assert_eq!(world.log.len() - before, 1);
 }
+
+/// Lets some seconds pass in which these nodes report that they are unfit to lead.
+fn pass_with_unfit(world: &mut World, nodes: &[u64], seconds: u32) {
+    let slow = Speed { delay: SECOND * 4, delay_to_beat: Some(SECOND) };
+    let speed_of = |node: NodeId| if nodes.contains(&node.value()) { slow } else { Speed::default() };
+    for _ in 0..seconds {
+        world.controller.set_speeds(world.now, &speed_of);
+        world.pass(SECOND);
+    }
+}
+
+#[test]
+fn unfit_node_loses_its_leaderships_and_waits_longer_for_them_each_time() {
+    let mut world = World::new(4, 12);
+    let before = world.leads(4);
+    pass_with_unfit(&mut world, &[4], 2);
+    assert_eq!(world.leads(4), before, "it has not lasted");
+    for wait in [5, 10, 20] {
+        pass_with_unfit(&mut world, &[4], 5);
+        assert_eq!(world.leads(4), 0);
+        pass_with_unfit(&mut world, &[], wait - 2);
+        assert_eq!(world.leads(4), 0);
+        pass_with_unfit(&mut world, &[], 3);
+        assert_eq!(world.leads(4), before);
+    }
+    assert_eq!(world.fences(4), []);
+}
+
+#[test]
+fn no_leadership_moves_while_all_nodes_are_unfit() {
+    let mut world = World::new(4, 12);
+    pass_with_unfit(&mut world, &[1, 2, 3, 4], 60);
+    assert_eq!(world.count(|command| matches!(command, Command::ElectLeader { .. })), 0);
+}

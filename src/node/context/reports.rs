@@ -1,0 +1,27 @@
+//! The latest [`Fitness`] of each member.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::time::Instant;
+use crate::node::protocol::fitness::Fitness;
+
+/// What this node knows about the candidates for the leadership.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Reports {
+    /// Each report, with the time until which it counts.
+    pub(super) latest: BTreeMap<NodeId, (Fitness, Instant)>,
+    /// Time until which the state machine of each member counts as behind, if the member sends no report.
+    pub(super) behind: BTreeMap<NodeId, Instant>,
+    /// Commit index at the last review of the leadership. A follower that has it is caught up.
+    pub(in crate::node) caught_up_at: LogIndex,
+}
+
+impl Reports {
+    pub(in crate::node) fn forget_expired(&mut self, now: Instant) {
+        self.latest.retain(|_, (_, until)| now < *until);
+        self.behind.retain(|_, until| now < *until);
+    }
+}

@@ -1,0 +1,209 @@
+//! Fitness to lead: which voter should be the leader, among those that Raft allows.
+//!
+//! # The problem
+//!
+//! Raft elects any voter with a complete log. That voter may be replaying its log for a minute, or have a full or a slow
+//! disk. It sends heartbeats all the same, so it stays leader while the cluster serves nothing.
+//!
+//! # The idea
+//!
+//! Every member measures its [`Fitness`] at each *review*, and reports it to the leader. Three decisions use it:
+//!
+//! | Decision | Rule |
+//! |---|---|
+//! | Election | A voter that is unfit, or knows a fit one of higher priority, lets its first timeout pass. |
+//! | Transfer | A leader that has to go selects the fittest voter that is caught up. |
+//! | Resignation | A leader transfers its leadership to a voter that has outranked it in several consecutive reviews. |
+//!
+//! None of them withholds a vote or stops a leader without a successor. So Raft's guarantees are unchanged, and a cluster whose
+//! only possible leader is unfit still has one. The controller uses the same reports for the leaders of partitions.
+//!
+//! # No flapping
+//!
+//! A voter outranks a slow leader only by a wide margin, for the leader's own load. Load that no follower can measure would still
+//! pass the leadership around. So a node that restarts, stops leading, or loses an election, is on *probation*: it reports no
+//! priority, and at least the delay for which it has resigned. A probation that soon follows another one is twice as long.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::MemberTracker;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::protocol::fitness::Fitness;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::{Event, Unfitness};
+use crate::raft::{self, BIRTH, Role, SoftState};
+
+/// Consecutive reviews in which a voter must outrank a leader that cannot serve, a slow one, and a fit one.
+const REVIEWS_IF_UNABLE: u32 = 2;
+const REVIEWS_IF_SLOW: u32 = 4;
+const REVIEWS_IF_FIT: u32 = 10;
+/// Shortest probation, in longest election timeouts.
+const PROBATION_FACTOR: u32 = 20;
+/// Number of times that a probation doubles, or the wait after a failed transfer.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// This node's priority, and what it has observed about its own fitness and that of its rivals.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Leadership {
+    pub(in crate::node) priority: u8,
+    reviews_at: Instant,
+    /// Whether the last review found that another voter should campaign first.
+    defers: bool,
+    /// Whether this node leads or is a candidate, so that a probation follows if it loses.
+    contends: bool,
+    /// Number of consecutive reviews in which each voter has outranked this leader.
+    rivals: BTreeMap<NodeId, u32>,
+    /// Transfers that this leader has begun in its term. Each one blocks commands until it fails.
+    attempts: u32,
+    probation: Probation,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+struct Probation {
+    /// Its end, and the time until which the next one is longer.
+    until: Instant,
+    remembered_until: Instant,
+    doublings: u32,
+    /// Delay for which the node has resigned.
+    delay: Duration,
+}
+
+impl Leadership {
+    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+        self.deadline(cx).is_some_and(|due| due <= cx.now)
+    }
+
+    /// Returns whether this node lets its election timeout pass. It then forgets its leader, and campaigns at the next one.
+    pub(in crate::node) fn defers_campaign(&self, cx: &Context) -> bool {
+        self.defers && cx.leader().is_some()
+    }
+
+    /// Returns whether this leader is about to resign.
+    pub(in crate::node) fn has_rival(&self) -> bool {
+        !self.rivals.is_empty()
+    }
+
+    /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued` commands wait here.
+    pub(in crate::node) fn review(
+        &mut self,
+        cx: &mut Context,
+        tracker: &MemberTracker,
+        measured: Fitness,
+        queued: usize,
+    ) {
+        self.reviews_at = cx.now + cx.config.timing.election_timeout.start;
+        cx.reports.forget_expired(cx.now);
+        let own = if cx.now < self.probation.until && !cx.leads() {
+            Fitness { last_delay: self.probation.delay, ..measured }
+        } else {
+            Fitness { priority: self.priority, ..measured }
+        };
+        if cx.leads() {
+            cx.note_fitness(cx.config.id, own);
+            self.consider_resigning(cx, tracker, own, queued);
+        } else {
+            self.report(cx, own);
+        }
+        cx.reports.caught_up_at = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
+    }
+
+    /// Tells the leader, and all voters if they have to know of this node's priority.
+    fn report(&mut self, cx: &mut Context, own: Fitness) {
+        let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
+        let others: Vec<NodeId> = voters.filter(|node| *node != cx.config.id).collect();
+        let (leader, timing) = (cx.leader(), &cx.config.timing);
+        let goes_first =
+            |node: &NodeId| Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, 0);
+        self.defers = own.unfitness(timing, 0).is_some() || others.iter().any(goes_first);
+        for node in others {
+            let is_concerned = self.priority > 0 || Some(node) == leader;
+            if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
+                cx.send_to(node, PeerMessage::Fitness(own));
+            }
+        }
+    }
+
+    fn consider_resigning(&mut self, cx: &mut Context, tracker: &MemberTracker, own: Fitness, queued: usize) {
+        let timing = &cx.config.timing;
+        let successors = tracker.caught_up_successors(cx);
+        let rivals = successors.iter().filter(|node| cx.fitness_of(**node).outranks(&own, timing, queued));
+        let count = |node: &NodeId| self.rivals.get(node).map_or(1, |reviews| reviews.saturating_add(1));
+        self.rivals = rivals.map(|node| (*node, count(node))).collect();
+        let unfitness = own.unfitness(timing, queued);
+        let needed = match unfitness {
+            Some(Unfitness::DiskFull | Unfitness::LacksState) => REVIEWS_IF_UNABLE,
+            Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
+            None => REVIEWS_IF_FIT,
+            // The shutdown transfers the leadership at its own time.
+            Some(Unfitness::ShuttingDown) => return,
+        };
+        let needed = needed << self.attempts.min(DOUBLINGS_MAX);
+        let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
+        let Some(to) = successors.into_iter().find(has_lasted) else { return };
+        self.rivals.clear();
+        self.attempts = self.attempts.saturating_add(1);
+        let is_slow = unfitness.is_some() && own.obstacle.is_none();
+        self.probation.delay = if is_slow { own.delay(queued) } else { Duration::ZERO };
+        // To yield to a higher priority is no failure.
+        self.contends = unfitness.is_some();
+        cx.event(Event::Resigning { to, unfitness });
+        cx.handle_raft(raft::Input::HandOver(to));
+    }
+}
+
+impl Probation {
+    fn begin(&mut self, cx: &Context) {
+        self.doublings =
+            if cx.now < self.remembered_until { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
+        let length = cx.election_timeout() * (PROBATION_FACTOR << self.doublings);
+        self.until = cx.now + length;
+        self.remembered_until = self.until + length;
+    }
+}
+
+impl Part for Leadership {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let members = cx.membership().filter(|members| members.contains(cx.config.id))?;
+        members.members().nth(1).map(|_| self.reviews_at)
+    }
+
+    /// Does nothing: the review needs the measurements of other parts, so the node calls it after all parts have run.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// A process that has a log may have crashed as the leader, and may do so again.
+    fn handle_raft_started(&mut self, cx: &mut Context) {
+        if cx.last_index() > BIRTH.index {
+            self.probation.begin(cx);
+        }
+    }
+
+    /// Begins or ends a probation, and tells a new leader at once.
+    fn handle_standing(&mut self, cx: &mut Context, standing: SoftState) {
+        let contends = matches!(standing.role, Role::Leader | Role::Candidate);
+        if standing.role == Role::Leader {
+            self.probation.until = cx.now;
+            self.probation.delay = Duration::ZERO;
+        } else if self.contends && !contends && self.probation.until <= cx.now {
+            self.probation.begin(cx);
+        }
+        self.contends = contends;
+        self.rivals.clear();
+        self.attempts = 0;
+        if standing.leader.is_some() {
+            self.reviews_at = cx.now;
+        }
+    }
+
+    fn handle_leave(&mut self, cx: &mut Context) {
+        self.reviews_at = cx.now;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,62 @@
+//! What a voter measures about itself as a leader, and how two such reports compare.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::primitives::saturating_u32;
+use crate::node::Unfitness;
+use crate::raft::Timing;
+
+/// Factor by which a voter must be faster than a slow leader. Equal nodes under the same load never differ by as much for long.
+const MARGIN: u32 = 4;
+
+/// How well a voter would lead. The default is a voter without a handicap or a priority.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Fitness {
+    /// What keeps the node from serving commands, however long they wait.
+    pub(crate) obstacle: Option<Unfitness>,
+    /// Time that its state machine needs for the entries in its log.
+    pub(crate) lag: Duration,
+    /// Time that its state machine needs for one command.
+    pub(crate) command_time: Duration,
+    pub(crate) sync_time: Duration,
+    /// The least delay to assume: during its probation, the one for which it has resigned.
+    pub(crate) last_delay: Duration,
+    /// The operator's priority, or 0 during its probation.
+    pub(crate) priority: u8,
+}
+
+impl Fitness {
+    /// Returns the time that a new command would take at this node, behind `queued` others.
+    pub(crate) fn delay(&self, queued: usize) -> Duration {
+        if self.obstacle.is_some() {
+            return Duration::MAX;
+        }
+        // It waits for the write in flight, and then for its own.
+        self.apply_time(queued).saturating_add(self.sync_time.saturating_mul(2)).max(self.last_delay)
+    }
+
+    /// Returns what makes this node a poor leader for `queued` commands.
+    pub(crate) fn unfitness(&self, timing: &Timing, queued: usize) -> Option<Unfitness> {
+        let is_behind = self.apply_time(queued) >= timing.election_timeout.end;
+        let is_slow = self.sync_time > timing.election_timeout.start / 2;
+        self.obstacle.or(is_behind.then_some(Unfitness::Behind)).or(is_slow.then_some(Unfitness::DiskSlow))
+    }
+
+    /// Returns whether this voter should take over from a leader that has `queued` commands.
+    pub(crate) fn outranks(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
+        let is_preferred = self.priority > leader.priority && self.unfitness(timing, queued).is_none();
+        let is_faster = leader.delay_to_beat(timing, queued).is_some_and(|bar| self.delay(queued) < bar);
+        is_preferred || (is_faster && self.lag < timing.election_timeout.end)
+    }
+
+    /// Returns the delay below which another node should take over, if this one is unfit.
+    pub(crate) fn delay_to_beat(&self, timing: &Timing, queued: usize) -> Option<Duration> {
+        self.unfitness(timing, queued).map(|_| self.delay(queued) / MARGIN)
+    }
+
+    fn apply_time(&self, queued: usize) -> Duration {
+        self.lag.saturating_add(self.command_time.saturating_mul(saturating_u32(queued)))
+    }
+}

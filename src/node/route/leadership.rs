@@ -1,0 +1,42 @@
+//! Collects the fitness of this node from the parts that measure it.
+
+use core::time::Duration;
+
+use crate::application::state_machine::StateMachine;
+use crate::base::primitives::saturating_u32;
+use crate::node::protocol::fitness::Fitness;
+use crate::node::{Node, Unfitness};
+
+impl<S: StateMachine> Node<S> {
+    /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.
+    pub(in crate::node) fn review_leadership(&mut self) {
+        if self.state.leadership.is_due(&self.cx) {
+            let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
+            self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
+        }
+    }
+
+    /// Returns why this node is not fit to lead.
+    pub(in crate::node) fn unfitness(&self) -> Option<Unfitness> {
+        self.measure_fitness().unfitness(&self.cx.config.timing, self.state.proposals.throttle.len())
+    }
+
+    fn measure_fitness(&self) -> Fitness {
+        let Node { cx, state, .. } = self;
+        let obstacle = (state.leaving.since.map(|_| Unfitness::ShuttingDown))
+            .or(cx.lacks_state.then_some(Unfitness::LacksState))
+            .or(state.snapshots.lacks_room().then_some(Unfitness::DiskFull));
+        let command_time = state.proposals.throttle.cost();
+        let backlog = saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
+        // A node that gets no entries has no backlog.
+        let log_lag =
+            if state.readiness.is_lagging_follower(cx) { cx.election_timeout() } else { Duration::ZERO };
+        Fitness {
+            obstacle,
+            lag: state.executor.own_lag(cx).max(command_time.saturating_mul(backlog)).max(log_lag),
+            command_time,
+            sync_time: state.diagnosis.sync_time(cx),
+            ..Fitness::default()
+        }
+    }
+}
