@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use rivven_sim::checkers::Rule;
+use rivven_sim::checkers::{Exemption, Rule};
 use rivven_sim::cluster::observe::coverage::Mark;
 use rivven_sim::cluster::search::shards::{Shard, parse_shard};
 use rivven_sim::cluster::search::sweep::{Order, Summary, sweep};
@@ -182,6 +182,7 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     for mark in Mark::ALL.iter().filter(|mark| mark.is_of(world)) {
         println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
     }
+    print_tally(summary);
     if summary.forgiven > 0 {
         println!(
             "in {} runs a disk lost synced data, which Raft does not tolerate; most checks were skipped",
@@ -192,6 +193,19 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
         println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
     print_verdict(summary, world);
+}
+
+fn print_tally(summary: &Summary) {
+    println!("{:<72} {:>8} {:>12}", "judged by each rule:", "runs", "cases");
+    for rule in Rule::ALL {
+        let count = summary.tally.judged(*rule);
+        println!("  {rule:<70} {:>8} {:>12}", count.runs, count.cases);
+    }
+    println!("{:<72} {:>8} {:>12}", "exemptions:", "runs", "cases");
+    for exemption in Exemption::ALL {
+        let count = summary.tally.exempted(*exemption);
+        println!("  {exemption:<70} {:>8} {:>12}  {}", count.runs, count.cases, exemption.ground());
+    }
 }
 
 /// Converts a count for rates and averages, which are rounded anyway.
@@ -207,6 +221,10 @@ fn print_verdict(summary: &Summary, world: WorldKind) {
         }
         for mark in summary.idle_marks(world) {
             println!("NOT COVERED: {mark}");
+        }
+        for (rule, needed) in summary.idle_rules(world) {
+            let runs = summary.tally.judged(rule).runs;
+            println!("NOT COVERED: the rule {rule} has judged in {runs} runs, and needs {needed}");
         }
         for (first, second) in summary.strangers(world) {
             println!("NOT COVERED: the features {first:?} and {second:?} never met");

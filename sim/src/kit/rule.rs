@@ -18,7 +18,7 @@ macro_rules! rules {
 
         impl fmt::Display for Rule {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(match self { $(Rule::$rule => $name,)* })
+                f.pad(match self { $(Rule::$rule => $name,)* })
             }
         }
     };
@@ -53,6 +53,16 @@ rules! {
     Linearizability "linearizability",
     /// The cluster serves requests again after the faults end.
     Liveness "liveness",
+    /// A healthy quorum serves every call of every program while the faults of the other nodes last.
+    Availability "availability",
+    /// During a graceful procedure without faults, no call fails and no lease is lost.
+    Continuity "continuity",
+    /// The leadership does not flap, and comes to the voter with the highest priority.
+    Leadership "leadership",
+    /// A cluster reports that it is healthy, or can spare a node, only if that is true. It reports its recovery.
+    Health "health",
+    /// Each request has exactly one reply.
+    Conservation "conservation",
     /// A node's view of a member never regresses: a dead member returns only with a higher epoch.
     Gossip "gossip",
     /// Equal logs produce equal metadata, a leader epoch has one leader, and all ISR members are active.

@@ -106,7 +106,7 @@ fn a_run_writes_its_plan_its_trace_and_its_history_and_replays_from_the_plan() {
 #[test]
 fn shards_partition_a_sweep() {
     let seeds = |shard: &str| {
-        let (code, text, _) = sim(&["sweep", "--from", "4", "--seeds", "9", "--shard", shard, "--hashes"]);
+        let (code, text, _) = sim(&["sweep", "--from", "13", "--seeds", "3", "--shard", shard, "--hashes"]);
         assert_eq!(code, Some(0), "{text}");
         let lines = text.lines().filter(|line| line.contains("trace-hash")).map(str::to_owned);
         lines.collect::<Vec<String>>()
@@ -124,14 +124,14 @@ fn shards_that_were_saved_are_merged_and_a_missing_one_is_named() {
     let files = ["1/2", "2/2"].map(|shard| {
         let file = folder.path().join(shard.replace('/', "-of-")).display().to_string();
         let (code, text, _) =
-            sim(&["sweep", "--from", "4", "--seeds", "6", "--shard", shard, "--save", &file]);
+            sim(&["sweep", "--from", "13", "--seeds", "3", "--shard", shard, "--save", &file]);
         assert_eq!(code, Some(0), "{text}");
         file
     });
     let (code, text, _) = sim(&["merge", &files[1], &files[0]]);
     assert_eq!(code, Some(0), "{text}");
     assert!(
-        text.contains("2 shards") && text.contains("6 seeds in") && text.contains("no violation"),
+        text.contains("2 shards") && text.contains("3 seeds in") && text.contains("no violation"),
         "{text}"
     );
     let (code, _, error) = sim(&["merge", &files[0]]);

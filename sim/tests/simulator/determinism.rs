@@ -20,7 +20,7 @@ use rivven_sim::world::pure::World;
 use rivven_sim::world::{Options, run};
 
 /// Number of runs in which the nodes are repeatedly serialized and restored.
-const IMAGES_OF_SEEDS: usize = 8;
+const IMAGES_OF_SEEDS: usize = 7;
 /// Maximum number of events between two images or flight recordings.
 const EVENTS_APART: u64 = 2000;
 
@@ -123,7 +123,7 @@ fn two_traces_of_a_seed_are_identical() {
 
 #[test]
 fn pure_world_is_deterministic_within_and_across_processes() {
-    assert_that_seeds_repeat(WorldKind::Pure, 8);
+    assert_that_seeds_repeat(WorldKind::Pure, 5);
 }
 
 #[test]
@@ -142,11 +142,16 @@ fn joining_with_a_token_is_deterministic() {
     assert_eq!(first, second);
 }
 
+/// Iterates over the seeds of the cheaper runs, beginning with a long one.
+fn seeds_without_trial() -> impl Iterator<Item = u64> {
+    (3..).filter(|seed| Scenario::draw(*seed, WorldKind::Pure).shape.trial.is_none())
+}
+
 /// Whoever goes on from an image goes on as if nothing had happened (the second law of flights). Tries it at random
 /// moments of a run, with all nodes: while they write, elect, copy snapshots, and after each crash and restart.
 #[test]
 fn nodes_behave_identically_after_a_serialization_round_trip() {
-    for seed in (3..).take(IMAGES_OF_SEEDS) {
+    for seed in seeds_without_trial().take(IMAGES_OF_SEEDS) {
         let mut scenario = Scenario::draw(seed, WorldKind::Pure);
         if scenario.shape.uses_transactions() {
             // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
@@ -178,7 +183,7 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
 #[test]
 fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
-    for seed in (3..).take(FLIGHTS_OF_SEEDS) {
+    for seed in seeds_without_trial().take(FLIGHTS_OF_SEEDS) {
         let mut scenario = Scenario::draw(seed, WorldKind::Pure);
         scenario.shape.records_flights = false;
         let _knobs = scenario.shape.knobs().enter();

@@ -33,7 +33,7 @@ fn passes(text: &str) {
 #[test]
 fn pure_seed_52_keeps_invariant() {
     passes(
-        r#"{"format":1,"seed":2415,"world":"pure","shape":{"nodes":3,"clients":1,"election_min":106,"election_max":208,"heartbeat":28,"proposals_max":2,"append_bytes_max":1,"appends_in_flight_max":4,"think":[50,450],"patience":2424,"shared_keys":3,"value_bytes_max":64,"message_micros":[1000,1500],"write_micros":[1000,1100],"slow_write_in":6,"slow_write":100,"store":"redb","faults_until":6000,"quorum_until":21006,"work_until":33588,"ends":48588,"ends_early":true},"faults":[{"id":1,"begins":3332,"ends":4632,"fault":{"failed-sync":{"node":2}}},{"id":2,"begins":3632,"ends":3648,"fault":{"disk-wiped":{"node":2}}}]}"#,
+        r#"{"format":1,"seed":5,"world":"pure","shape":{"nodes":3,"clients":1,"election_min":106,"election_max":208,"heartbeat":28,"proposals_max":2,"append_bytes_max":1,"appends_in_flight_max":4,"think":[50,450],"patience":2424,"shared_keys":3,"value_bytes_max":64,"message_micros":[1000,1500],"write_micros":[1000,1100],"slow_write_in":6,"slow_write":100,"store":"redb","faults_until":6000,"quorum_until":21006,"work_until":33588,"ends":48588,"ends_early":true},"faults":[{"id":1,"begins":3332,"ends":4632,"fault":{"failed-sync":{"node":2}}},{"id":2,"begins":3632,"ends":3648,"fault":{"disk-wiped":{"node":2}}}]}"#,
     );
 }
 
@@ -44,7 +44,7 @@ fn pure_seed_52_keeps_invariant() {
 #[test]
 fn pure_seed_4457_keeps_one_cluster() {
     passes(
-        r#"{"format":1,"seed":4457,"world":"pure","shape":{"nodes":3,"newcomers":2,"replace_after":0,"gossip_period":1000,"beat_interval":300,"relieve_after":3000,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"clients":1,"election_min":134,"election_max":354,"heartbeat":29,"proposals_max":1000,"append_bytes_max":1,"appends_in_flight_max":4,"snapshot_entries":30,"retained_entries":100,"snapshot_part_bytes":100,"think":[10,130],"patience":2810,"shared_keys":2,"value_bytes_max":1000,"message_micros":[1000,8000],"write_micros":[1000,21000],"slow_write_in":30,"slow_write":10,"store":"segments","faults_until":43866,"quorum_until":59867,"work_until":73058,"ends":88058},"faults":[{"id":53,"begins":34087,"ends":37062,"fault":{"restart":{"node":1}}},{"id":56,"begins":36346,"ends":38385,"fault":{"partition":{"island":[1]}}},{"id":1001,"begins":17572,"ends":17595,"fault":{"founder-emptied":{"node":1}}}]}"#,
+        r#"{"format":1,"seed":1,"world":"pure","shape":{"nodes":3,"newcomers":2,"replace_after":0,"gossip_period":1000,"beat_interval":300,"relieve_after":3000,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"clients":1,"election_min":134,"election_max":354,"heartbeat":29,"proposals_max":1000,"append_bytes_max":1,"appends_in_flight_max":4,"snapshot_entries":30,"retained_entries":100,"snapshot_part_bytes":100,"think":[10,130],"patience":2810,"shared_keys":2,"value_bytes_max":1000,"message_micros":[1000,8000],"write_micros":[1000,21000],"slow_write_in":30,"slow_write":10,"store":"segments","faults_until":43866,"quorum_until":59867,"work_until":73058,"ends":88058},"faults":[{"id":53,"begins":34087,"ends":37062,"fault":{"restart":{"node":1}}},{"id":56,"begins":36346,"ends":38385,"fault":{"partition":{"island":[1]}}},{"id":1001,"begins":17572,"ends":17595,"fault":{"founder-emptied":{"node":1}}}]}"#,
     );
 }
 
@@ -55,7 +55,7 @@ fn pure_seed_4457_keeps_one_cluster() {
 #[test]
 fn pure_seed_3819_keeps_liveness() {
     passes(
-        r#"{"format":1,"seed":5850,"world":"pure","shape":{"nodes":3,"newcomers":0,"replace_after":0,"gossip_period":0,"without_gossip_seeds":true,"beat_interval":0,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":0,"clients":1,"election_min":173,"election_max":248,"heartbeat":49,"proposals_max":2,"append_bytes_max":524288,"appends_in_flight_max":1,"snapshot_entries":300,"retained_entries":100,"snapshot_part_bytes":1000,"think":[0,400],"patience":1520,"shared_keys":3,"value_bytes_max":64,"message_micros":[300,1500],"write_micros":[50,150],"slow_write_in":58,"slow_write":10,"store":"segments","faults_until":7000,"quorum_until":18093,"work_until":27666,"ends":42666,"ends_early":true},"faults":[{"id":1,"begins":1500,"ends":1550,"fault":{"bit-rot":{"node":3}}},{"id":2,"begins":4638,"ends":4918,"fault":{"bit-rot":{"node":3}}},{"id":3,"begins":1500,"ends":6500,"fault":{"loss":{"permille":30}}},{"id":11,"begins":4711,"ends":5963,"fault":{"delay":{"most":100}}}]}"#,
+        r#"{"format":1,"seed":2,"world":"pure","shape":{"nodes":3,"newcomers":0,"replace_after":0,"gossip_period":0,"without_gossip_seeds":true,"beat_interval":0,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":0,"clients":1,"election_min":173,"election_max":248,"heartbeat":49,"proposals_max":2,"append_bytes_max":524288,"appends_in_flight_max":1,"snapshot_entries":300,"retained_entries":100,"snapshot_part_bytes":1000,"think":[0,400],"patience":1520,"shared_keys":3,"value_bytes_max":64,"message_micros":[300,1500],"write_micros":[50,150],"slow_write_in":58,"slow_write":10,"store":"segments","faults_until":7000,"quorum_until":18093,"work_until":27666,"ends":42666,"ends_early":true},"faults":[{"id":1,"begins":1500,"ends":1550,"fault":{"bit-rot":{"node":3}}},{"id":2,"begins":4638,"ends":4918,"fault":{"bit-rot":{"node":3}}},{"id":3,"begins":1500,"ends":6500,"fault":{"loss":{"permille":30}}},{"id":11,"begins":4711,"ends":5963,"fault":{"delay":{"most":100}}}]}"#,
     );
 }
 
@@ -122,7 +122,7 @@ fn pure_seed_1742_keeps_liveness() {
 #[test]
 fn pure_seed_3470_keeps_features() {
     passes(
-        r#"{"format":1,"seed":1,"world":"pure","shape":{"nodes":4,"newcomers":1,"replace_after":4000,"gossip_period":0,"beat_interval":100,"relieve_after":0,"upgrade_at":5000,"downgrade_at":0,"successors":0,"survivor":3,"goes_on_at":18240,"partitions":0,"backlog":0,"coordinators":4,"clients":4,"election_min":294,"election_max":395,"heartbeat":22,"proposals_max":8,"append_bytes_max":1,"appends_in_flight_max":128,"snapshot_entries":300,"retained_entries":2,"snapshot_part_bytes":1000,"think":[0,20],"patience":2246,"shared_keys":5,"value_bytes_max":1000,"message_micros":[50,1500],"write_micros":[500,600],"slow_write_in":16,"slow_write":400,"store":"batches","faults_until":43581,"quorum_until":59678,"work_until":73529,"ends":88529},"faults":[{"id":3,"begins":2953,"ends":6005,"fault":{"misdelivery":{"permille":294}}},{"id":8,"begins":6974,"ends":9303,"fault":{"clock-drift":{"node":1,"ppm":-259311}}},{"id":9,"begins":7784,"ends":10471,"fault":{"misdelivery":{"permille":190}}},{"id":10,"begins":8151,"ends":10471,"fault":{"full-disk":{"node":2}}},{"id":11,"begins":8248,"ends":9838,"fault":{"reordering":{"permille":215,"most":18}}},{"id":12,"begins":8376,"ends":10266,"fault":{"isolation":{"node":4}}},{"id":13,"begins":9358,"ends":10471,"fault":{"duplication":{"permille":202}}}]}"#,
+        r#"{"format":1,"seed":7,"world":"pure","shape":{"nodes":4,"newcomers":1,"replace_after":4000,"gossip_period":0,"beat_interval":100,"relieve_after":0,"upgrade_at":5000,"downgrade_at":0,"successors":0,"survivor":3,"goes_on_at":18240,"partitions":0,"backlog":0,"coordinators":4,"clients":4,"election_min":294,"election_max":395,"heartbeat":22,"proposals_max":8,"append_bytes_max":1,"appends_in_flight_max":128,"snapshot_entries":300,"retained_entries":2,"snapshot_part_bytes":1000,"think":[0,20],"patience":2246,"shared_keys":5,"value_bytes_max":1000,"message_micros":[50,1500],"write_micros":[500,600],"slow_write_in":16,"slow_write":400,"store":"batches","faults_until":43581,"quorum_until":59678,"work_until":73529,"ends":88529},"faults":[{"id":3,"begins":2953,"ends":6005,"fault":{"misdelivery":{"permille":294}}},{"id":8,"begins":6974,"ends":9303,"fault":{"clock-drift":{"node":1,"ppm":-259311}}},{"id":9,"begins":7784,"ends":10471,"fault":{"misdelivery":{"permille":190}}},{"id":10,"begins":8151,"ends":10471,"fault":{"full-disk":{"node":2}}},{"id":11,"begins":8248,"ends":9838,"fault":{"reordering":{"permille":215,"most":18}}},{"id":12,"begins":8376,"ends":10266,"fault":{"isolation":{"node":4}}},{"id":13,"begins":9358,"ends":10471,"fault":{"duplication":{"permille":202}}}]}"#,
     );
 }
 
@@ -253,6 +253,27 @@ fn turmoil_seed_200_keeps_one_cluster() {
 fn pure_seed_1798000741_keeps_one_cluster() {
     passes(
         r#"{"format":1,"seed":1798000741,"world":"pure","shape":{"nodes":3,"newcomers":2,"replace_after":0,"gossip_period":1000,"beat_interval":300,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":5,"program":"ledger-upgrade","restricts":true,"clients":2,"election_min":195,"election_max":330,"heartbeat":29,"proposals_max":1000,"append_bytes_max":524288,"appends_in_flight_max":1,"snapshot_entries":300,"retained_entries":0,"snapshot_part_bytes":1000,"think":[50,150],"patience":2102,"shared_keys":5,"value_bytes_max":16,"message_micros":[300,1500],"write_micros":[1000,1100],"slow_write_in":24,"slow_write":10,"store":"segments","faults_until":41908,"quorum_until":54237,"work_until":64464,"ends":79464,"ends_early":true},"faults":[{"id":1001,"begins":15615,"ends":17115,"fault":{"partition":{"island":[1]}}},{"id":1002,"begins":15615,"ends":28615,"fault":{"split-brain":{"node":1}}}]}"#,
+    );
+}
+
+/// A follower forgot a forwarded command when a node other than the leader answered it, and never replied to its client.
+///
+/// Detected by `conservation`.
+#[test]
+fn pure_seed_10_keeps_conservation() {
+    passes(
+        r#"{"format":1,"seed":10,"world":"pure","shape":{"nodes":4,"newcomers":0,"replace_after":4000,"gossip_period":200,"without_gossip_seeds":true,"beat_interval":0,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":3,"lease_reads":true,"program":"ledger","sets_alarms":true,"stall_micros":5000,"link_kbits":100000,"snapshot_bytes":100000,"clients":5,"election_min":249,"election_max":335,"heartbeat":30,"proposals_max":1000,"append_bytes_max":524288,"appends_in_flight_max":4,"snapshot_entries":100000,"retained_entries":0,"snapshot_part_bytes":1000,"think":[0,300],"patience":1888,"shared_keys":5,"value_bytes_max":1000,"message_micros":[300,4000],"write_micros":[1000,1100],"slow_write_in":36,"slow_write":100,"store":"segments","faults_until":8185,"quorum_until":8185,"work_until":19271,"ends":34271,"ends_early":true},"faults":[{"id":8,"begins":3259,"ends":3969,"fault":{"misdelivery":{"permille":152}}}]}"#,
+    );
+}
+
+/// During a rolling upgrade without partitions, each registration in the log made the nodes send theirs again. The copies
+/// multiplied until they delayed commands by seconds.
+///
+/// Detected by `procedures`.
+#[test]
+fn pure_seed_768_keeps_procedures() {
+    passes(
+        r#"{"format":1,"seed":768,"world":"pure","shape":{"nodes":6,"newcomers":1,"replace_after":0,"gossip_period":200,"beat_interval":0,"relieve_after":3000,"upgrade_at":3600000,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"program":"ledger","offloads":true,"sets_alarms":true,"on_disk":{"journal_bytes":2000,"transfer_rate":20000},"stall_micros":30000,"link_kbits":2000,"record_bytes_max":300,"uses_node_machine":true,"backs_up":true,"trial":"graceful","is_monitored":true,"has_priorities":true,"clients":3,"election_min":479,"election_max":648,"heartbeat":55,"proposals_max":1000,"append_bytes_max":1,"appends_in_flight_max":4,"snapshot_entries":100000,"retained_entries":0,"snapshot_part_bytes":100,"think":[2,22],"patience":2054,"shared_keys":5,"value_bytes_max":64,"message_micros":[300,4000],"write_micros":[500,20500],"slow_write_in":5,"slow_write":100,"store":"segments","faults_until":4000,"quorum_until":94000,"work_until":104495,"ends":119495,"ends_early":true},"faults":[{"id":4000,"begins":4000,"ends":4001,"fault":"rolling-upgrade"},{"id":4001,"begins":6865,"ends":6896,"fault":{"hand-over":{"node":4}}}]}"#,
     );
 }
 

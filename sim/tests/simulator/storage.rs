@@ -3,12 +3,12 @@
 use rivven_cluster::driver::{
     FileBytes as _, Folder as _, RedbStorage, SegmentStorage, Storage as _, StorageError,
 };
-use rivven_cluster::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::raft::BIRTH;
+use rivven_cluster::raft::{BIRTH, Membership, Snapshot};
 use rivven_cluster::time::WallSeconds;
 use rivven_sim::storage::block_device::Device;
 use rivven_sim::storage::folder::SimFolder;
@@ -135,4 +135,19 @@ fn idle_log_retains_no_old_segments() {
         SegmentStorage::open_sized(folder.attach(), &owner(), 1, 12 * 1024).expect("a sound disk");
     assert_eq!(store.recover(), Ok(life.durable.clone()));
     assert_eq!(store.read(&read), Ok(life.records.read(&read)));
+}
+
+#[test]
+fn store_reports_once_that_there_is_room_for_a_snapshot_that_failed() {
+    let disk = SimFolder::default();
+    let mut store = SegmentStorage::open_sized(disk.attach(), &owner(), 1, 32 * 1024).expect("a sound disk");
+    assert!(!store.regains_room());
+    let (membership, state) = (Membership::of_voters(NodeId::new(1)), vec![7; 100_000].into());
+    let sound = disk.disk_faults();
+    let mut full = sound;
+    full.is_full = true;
+    disk.set_disk_faults(full);
+    assert!(store.save(&Snapshot { at: BIRTH, membership, state }).is_err());
+    disk.set_disk_faults(sound);
+    assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
 }

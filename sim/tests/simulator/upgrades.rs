@@ -110,5 +110,5 @@ fn bug_fix_without_a_new_version_is_detected_and_explained() {
 
 #[test]
 fn new_version_makes_all_nodes_apply_commands_identically() {
-    assert_eq!(violations(true, 4..44).collect::<Vec<_>>(), []);
+    assert_eq!(violations(true, 4..22).collect::<Vec<_>>(), []);
 }

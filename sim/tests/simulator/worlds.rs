@@ -11,6 +11,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
 use rivven_sim::checkers::{Rule, Violation};
+use rivven_sim::kit::faults::{Fault, Window};
 use rivven_sim::scenario::shape::Store;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::inevitable::{Question, ask};
@@ -148,8 +149,8 @@ fn shrink_prints_a_test_that_compiles() {
     assert_eq!(text, std::fs::read_to_string(golden).expect("the golden file"));
 }
 
-/// A world without programs that keeps batches, some way into its run.
-fn on_the_way(events: u64) -> World<DefaultApp> {
+/// Returns a long run without the programs, which cannot be copied, and which ask the checkers for log indexes.
+fn without_programs() -> Scenario {
     let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
     let scenario = scenarios.find(|Scenario { shape, .. }| {
         shape.store == Store::Batches && shape.nodes == 5 && !shape.ends_early
@@ -161,7 +162,14 @@ fn on_the_way(events: u64) -> World<DefaultApp> {
     shape.group_members = 0;
     shape.think = (10, 50);
     shape.restricts = false;
+    shape.is_monitored = false;
     scenario.faults.retain(|window| !window.fault.kind().is_request() && !window.fault.kind().is_operation());
+    scenario
+}
+
+/// A world without programs that keeps batches, some way into its run.
+fn on_the_way(events: u64) -> World<DefaultApp> {
+    let scenario = without_programs();
     let app = DefaultApp::new(&scenario.shape);
     let mut world = World::new(scenario, app, Options::default());
     for _ in 0..events {
@@ -195,10 +203,24 @@ fn a_world_with_real_stores_cannot_be_forked() {
 
 #[test]
 fn unobserved_world_runs_identically() {
-    let scenario = Scenario::draw(7, WorldKind::Pure);
+    let scenario = without_programs();
     let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
     let (watched, unwatched) = (world().run(), world().unwatched().run());
     assert_eq!(watched.history.operations(), unwatched.history.operations());
+}
+
+#[test]
+fn lasting_faults_that_leave_no_quorum_are_a_violation() {
+    let mut scenario = Scenario::draw(1, WorldKind::Pure);
+    let (begins, ends) = (scenario.shape.faults_until - 1000, scenario.shape.quorum_until + 20_000);
+    let shape = &mut scenario.shape;
+    shape.quorum_until += 20_000;
+    shape.work_until += 20_000;
+    shape.ends += 20_000;
+    let pause = |node| Window { id: node, begins, ends, fault: Fault::Pause { node } };
+    scenario.faults = (1..=shape.nodes).map(pause).collect();
+    let violation = rivven_sim::world::run(&scenario, Options::default()).violation;
+    assert_eq!(violation.map(|violation| violation.rule), Some(Rule::Liveness));
 }
 
 fn regression(name: &str) -> Scenario {

@@ -9,8 +9,8 @@ fn assert_passes(command: &[&str], seeds: &str) {
 
 #[test]
 fn short_seeds_of_the_pure_world_pass() {
-    // The seeds before are long runs.
-    assert_passes(&["sweep", "--from", "4"], "5");
+    // These are short runs. One on trial takes half a minute without optimization.
+    assert_passes(&["sweep", "--from", "13"], "3");
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! A lease counts from the cluster time of the entry that grants it. If a later entry is further ahead of that one than real
 //! time is, a session can expire while its client still relies on it. This checker finds such an entry when it is committed,
 //! whether or not a session expires.
+//!
+//! A deadline must also be punctual. While one is pending, not even a restart of all nodes may lose more than some seconds.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,8 +12,9 @@ use std::collections::BTreeMap;
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::node::{self, Event, Output};
 use rivven_cluster::raft::{Body, Content, Message, Position, Role};
-use rivven_cluster::session::time_in;
+use rivven_cluster::session::{LEASES, time_in};
 
+use super::leases::lifetime_in;
 use super::{Rule, Verdict, broken};
 
 /// Tolerance for the rounding of cluster time.
@@ -19,6 +22,22 @@ const ROUNDING: Duration = Duration::from_millis(10);
 
 /// Longest interval between two heartbeats within which no follower gives up its leader.
 const HEARTBEATS_APART: Duration = Duration::from_millis(90);
+
+/// Lifetime of a session that outlasts every run.
+pub const LONG_SESSION: Duration = Duration::from_secs(3000);
+/// Most time with a leader that may be lost while a deadline is pending: five seconds, and those of a leader without a quorum.
+const LOST_MAX: Duration = Duration::from_secs(7);
+/// Longest time between two steps of a leader that is not paused.
+const STEPS_APART: Duration = Duration::from_millis(200);
+
+/// A time in which a leader has run without appending.
+#[derive(Clone, Copy, Default)]
+struct Quiet {
+    term: Term,
+    last: LogIndex,
+    since: Duration,
+    until: Duration,
+}
 
 /// The time in which a follower has had a leader, but no new entry.
 #[derive(Clone, Copy, Default)]
@@ -47,12 +66,23 @@ pub struct ClusterTime {
     owed: BTreeMap<Term, (LogIndex, Duration)>,
     /// Index and time of the last committed entry that has a time.
     last: (LogIndex, Duration),
+    /// Whether a session that outlasts the run is open.
+    has_deadline: bool,
+    /// The present such time, and the longest one since the last committed entry with a time.
+    quiet: Quiet,
+    longest: Quiet,
 }
 
 impl ClusterTime {
     /// Records the last index of a leader after a step.
     pub fn leads(&mut self, term: Term, last: LogIndex, now: Duration) {
         self.appended.entry((term, last)).or_insert(now);
+        let Quiet { since, until, .. } = self.quiet;
+        let goes_on = (self.quiet.term, self.quiet.last) == (term, last) && now <= until + STEPS_APART;
+        self.quiet = Quiet { term, last, since: if goes_on { since } else { now }, until: now };
+        if now - self.quiet.since > self.longest.until - self.longest.since {
+            self.longest = self.quiet;
+        }
     }
 
     /// Records that a process of `node` started.
@@ -109,12 +139,24 @@ impl ClusterTime {
         self.appended.retain(|(of, _), _| *of <= term);
     }
 
-    /// Checks the next committed entry.
-    pub fn committed(&mut self, at: Position, content: Option<&Content>) -> Verdict {
+    /// Checks the next committed entry, before which the cluster has this feature level.
+    pub fn committed(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         self.time = self.time.max(time.elapsed());
         let (index, before) = core::mem::replace(&mut self.last, (at.index, time.elapsed()));
+        let Quiet { last, since, until, .. } = core::mem::take(&mut self.longest);
+        if self.has_deadline
+            && (index..at.index).contains(&last)
+            && time.elapsed() + LOST_MAX < before + (until - since)
+        {
+            let what = format!(
+                "cluster time has lost the {:?} in which a leader was idle at index {last}",
+                until - since
+            );
+            return broken(Rule::Leases, what);
+        }
+        self.has_deadline |= level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION);
         if let Some((_, owed)) = self.owed.remove(&at.term).filter(|(after, _)| *after == index)
             && time.elapsed() + ROUNDING < before + owed
         {
@@ -158,7 +200,9 @@ mod tests {
             let at = Position { index: LogIndex::new(index), term: Term::new(2) };
             let time = rivven_cluster::session::ClusterTime::default().after(Duration::from_secs(logged));
             checker.leads(at.term, at.index, Duration::from_secs(real));
-            checker.committed(at, Some(&Content::Command(Proposal::Command("x".into()).seal(time)))).is_ok()
+            checker
+                .committed(at, Some(&Content::Command(Proposal::Command("x".into()).seal(time))), LEASES)
+                .is_ok()
         };
         assert_eq!(
             [passes(2, 3, 1), passes(3, 5, 3), passes(4, 9, 4), passes(5, 10, 6)],

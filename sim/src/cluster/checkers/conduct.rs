@@ -2,12 +2,12 @@
 
 use rivven_cluster::id::Term;
 use rivven_cluster::machine::Machine as _;
-use rivven_cluster::node::{Message, Node, Output, Peer};
+use rivven_cluster::node::{Message, Node, Output, Peer, Reply};
 use rivven_cluster::raft::{Body, Role};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
-use super::Checkers;
+use super::{Checkers, Rule};
 
 impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
@@ -17,6 +17,11 @@ impl Checkers {
         self.steps.output(node, output);
         self.machines.output(node, output);
         self.compaction.output(node, output);
+        if let Output::Reply { id, reply } = output {
+            self.count_all(Rule::Clients, matches!(reply, Reply::Rejected(_)).into());
+            let verdict = self.conservation.replies(node, *id);
+            self.judge(Rule::Conservation, verdict);
+        }
         if !self.features.is_current(node) {
             return;
         }
@@ -35,6 +40,7 @@ impl Checkers {
             self.note(self.promises.dismisses(node, *removed, removal));
         }
         let Message::Raft(message) = message else { return };
+        self.count_all(Rule::Disruption, matches!(message.body, Body::Vote(_)).into());
         let verdict = self.disruption.sends(node, message);
         self.note(verdict);
         if let Some(votes) = &mut self.votes {
@@ -59,6 +65,7 @@ impl Checkers {
             return;
         }
         let lease = machine.read_lease(local).zip(machine.membership());
+        self.count_all(Rule::ReadLeases, lease.is_some().into());
         let led =
             machine.standing().filter(|standing| standing.role == Role::Leader).zip(machine.membership());
         let is_following = || {

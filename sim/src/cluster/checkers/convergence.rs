@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
 
-use super::{Checkers, Coordination, Rule, newest_metadata};
+use super::metadata::moves_wait;
+use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 
 impl Checkers {
@@ -86,6 +88,39 @@ impl Checkers {
         };
         let is_missing = is_missing.or_else(unsettled);
         is_missing.map_or(Ok(()), Err)
+    }
+
+    /// Describes a voter that should lead instead of the leader, in a run without faults.
+    pub fn preferred_voter(&mut self, shape: &Shape) -> Option<String> {
+        if shape.trial != Some(Trial::Graceful) || !shape.has_priorities {
+            return None;
+        }
+        self.count(Rule::Leadership);
+        let leader = self.latest_leader.1;
+        let mut voters = self.committed.members().voters().iter();
+        let voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
+        Some(format!("node {leader} leads, although node {voter} has a higher priority"))
+    }
+
+    /// Describes a request that one of these nodes has not answered.
+    pub fn unanswered(&self, nodes: &BTreeSet<u64>) -> Option<String> {
+        self.conservation.unanswered(nodes, self.now)
+    }
+
+    /// Counts what a run that has converged with these nodes was excused from.
+    pub fn has_converged(&mut self, shape: &Shape, present: &BTreeSet<u64>) {
+        self.count(Rule::Liveness);
+        let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !present.contains(node)).collect();
+        if absent
+            .iter()
+            .any(|node| *node > shape.founders() && shape.peers(*node).iter().all(|it| absent.contains(it)))
+        {
+            self.exempt(Exemption::StrandedNewcomer);
+        }
+        let newest = newest_metadata(&self.copies, &self.metadata);
+        if newest.is_some_and(|metadata| moves_wait(metadata, &self.removed().collect())) {
+            self.exempt(Exemption::MovesWait);
+        }
     }
 
     /// Checks that nodes that have applied the same entries have equal states.

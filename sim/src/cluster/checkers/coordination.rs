@@ -15,6 +15,7 @@ use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
 use rivven_cluster::wire::codec;
 
+use super::Rule;
 use super::leases::{Leases, Renewed};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Found, Times, Transactions};
@@ -106,6 +107,8 @@ pub struct Coordination {
     /// Whether an entry is missing, so that nothing can be judged. That happens if a newcomer gets a snapshot of
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
+    /// Number of observations for each rule.
+    observations: BTreeMap<Rule, u64>,
     leases: Leases,
     transactions: Transactions,
     watches: Watches,
@@ -185,6 +188,16 @@ impl Coordination {
 
     /// Records what a client has learned.
     pub fn observed(&mut self, observation: Observation) {
+        let rule = match observation {
+            Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
+            Observation::Held(_) => Rule::MutualExclusion,
+            Observation::Relies { .. } => Rule::Leases,
+            Observation::Transacted { .. }
+            | Observation::Scanned { .. }
+            | Observation::Read { .. }
+            | Observation::Executed { .. } => Rule::Transactions,
+        };
+        *self.observations.entry(rule).or_default() += 1;
         match observation {
             Observation::Transacted { done, called, returned } => {
                 self.transactions.transacted(done, Times { called, returned });
@@ -215,13 +228,19 @@ impl Coordination {
         self.transactions.changes()
     }
 
+    /// Returns the number of observations that each rule judges, or `None` if an entry is missing.
+    pub fn judged(&self) -> Option<BTreeMap<Rule, u64>> {
+        (!self.is_incomplete).then(|| self.observations.clone())
+    }
+
     /// Judges all rules. Returns nothing if an entry is missing.
     pub fn judge(&self, shape: &Shape) -> Vec<Verdict> {
         if self.is_incomplete {
             return Vec::new();
         }
         let changes = self.transactions.changes();
-        let healthy_since = (shape.quorum_until + shape.service_bound()) * 1_000_000;
+        let healed = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
+        let healthy_since = (healed + shape.service_bound()) * 1_000_000;
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.
         let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)

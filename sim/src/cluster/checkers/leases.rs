@@ -241,7 +241,7 @@ fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
 }
 
 /// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
-fn lifetime_in(entry: &[u8]) -> Option<Duration> {
+pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
     let (kind, _, lifetime): (u32, u64, u64) = codec::decode(split(entry).1).ok()?;
     (kind == OPENS).then_some(Duration::from_millis(lifetime))
 }

@@ -1,14 +1,14 @@
 //! Raft §5.4.3 and §9.3, availability: the cluster serves every client that can reach a quorum.
 //!
-//! The first phase after the faults heals only a random quorum. The clients can reach that quorum and some of the
-//! other nodes. The second phase heals all nodes. In both phases, every call that starts after a bounded recovery time
-//! must get a response.
+//! Faults of a minority may last for a while after the others have ended. In that phase, and after all nodes are healed, every
+//! call of the application's clients that starts after a bounded recovery time must succeed.
 
 use rivven_cluster::ClientError;
 
 use super::{Rule, Verdict, broken};
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::history::{History, Operation, Outcome};
+use crate::kit::runtime::MILLISECOND;
 
 /// The rule. It works on the history of the clients.
 pub struct Liveness;
@@ -16,60 +16,50 @@ pub struct Liveness;
 impl Liveness {
     /// Checks the history of a run whose faults ended at the times of its shape.
     pub fn judge(shape: &Shape, history: &History) -> Verdict {
-        let bound = shape.service_bound();
-        // A leader with such a limit may reject a command until its client has lost patience.
-        let is_scarce =
-            shape.proposals_max < shape.clients + 3 * shape.coordinators + 2 * shape.group_members;
-        let nanos = |millis: u64| millis * 1_000_000;
-        let called_in = |begins: u64, ends: u64| {
-            let times = nanos(begins)..nanos(ends);
-            let is_judged = move |operation: &&Operation| !is_scarce || has_outcome(operation);
-            let called =
-                history.operations().iter().filter(move |operation| times.contains(&operation.called));
-            called.filter(is_judged)
+        let Some(Operation { ticket, called, outcome, .. }) =
+            judged(shape, history).find(|it| has_failed(it))
+        else {
+            return Ok(());
         };
-        if is_long_enough(shape, bound) {
-            let last = shape.quorum_until - shape.patience;
-            unanswered(called_in(shape.faults_until + bound, last), bound, "a quorum")?;
-        }
-        unanswered(called_in(shape.quorum_until + bound, shape.ends), bound, "all")
+        let healed =
+            if *called < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
+        let bound = shape.service_bound();
+        broken(Rule::Liveness, format!("{bound} ms after {healed} healed, {ticket:?} ended as {outcome:?}"))
+    }
+
+    /// Returns the time since which every client has been served and no call has failed, if that is the case. It is not
+    /// before `from`. Both are in milliseconds.
+    pub(crate) fn serves_since(shape: &Shape, history: &History, from: u64) -> Option<u64> {
+        let recent = || {
+            let oldest = from.saturating_sub(shape.calm_patience()) * MILLISECOND;
+            history.operations().iter().rev().take_while(move |operation| operation.called >= oldest)
+        };
+        let failed = recent().filter(|it| has_failed(it)).filter_map(|operation| operation.returned).max();
+        let since = failed.unwrap_or_default().max(from * MILLISECOND);
+        let is_served = |client| {
+            let mut own = recent().filter(|it| it.ticket.client == client && it.called >= since);
+            own.any(|operation| matches!(operation.outcome, Outcome::Done { .. }))
+        };
+        (1..=shape.clients).all(is_served).then_some(since / MILLISECOND)
     }
 }
 
-fn unanswered<'a>(mut calls: impl Iterator<Item = &'a Operation>, bound: u64, healed: &str) -> Verdict {
-    match calls.find(|operation| !is_served(operation)) {
-        None => Ok(()),
-        Some(Operation { ticket, outcome, .. }) => {
-            let what = format!("{bound} ms after {healed} was healed, {ticket:?} ended as {outcome:?}");
-            broken(Rule::Liveness, what)
-        }
-    }
+/// Iterates over the calls that must succeed. The healing of the last nodes may disturb those that are in flight.
+pub(super) fn judged<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
+    let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
+    let quorum = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
+    let all = recovered(shape.quorum_until);
+    history.operations().iter().filter(move |Operation { called, returned, .. }| {
+        *called >= all || (quorum.contains(called) && returned.is_some_and(|at| at < quorum.end))
+    })
 }
 
-/// Checks that the phase with only a quorum is long enough for the check.
-fn is_long_enough(shape: &Shape, bound: u64) -> bool {
-    shape.faults_until + bound + shape.patience < shape.quorum_until
+fn has_failed(operation: &Operation) -> bool {
+    !matches!(operation.outcome, Outcome::Done { .. }) && !lacks_session(operation)
 }
 
-/// Checks that the client did not give up.
-fn has_outcome(operation: &Operation) -> bool {
-    match &operation.outcome {
-        Outcome::Done { .. } => true,
-        Outcome::Failed { reason } => !reason.contains("no answer in time"),
-        Outcome::Unknown => false,
-    }
-}
-
-/// Checks that a call was answered. A rejection because of a limit counts as an answer.
-fn is_served(operation: &Operation) -> bool {
-    match &operation.outcome {
-        Outcome::Done { .. } => true,
-        Outcome::Failed { reason } => {
-            reason.contains("too many requests are in progress")
-                || *reason == ClientError::TooManySessions.to_string()
-        }
-        Outcome::Unknown => false,
-    }
+pub(super) fn lacks_session(operation: &Operation) -> bool {
+    matches!(&operation.outcome, Outcome::Failed { reason } if *reason == ClientError::TooManySessions.to_string())
 }
 
 #[cfg(test)]

@@ -159,15 +159,19 @@ impl MetadataRules {
     }
 }
 
-/// Returns a description of a partition that should have moved: it is still on a draining or removed node, although
-/// other nodes could take it.
-fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
+/// Checks whether a partition has no leader or has a replica out of sync. No partition moves meanwhile.
+pub(super) fn moves_wait(metadata: &Metadata, gone: &BTreeSet<u64>) -> bool {
     let is_whole = |partition: &Partition| {
         let is_out = |node: &NodeId| gone.contains(&node.value()) || partition.in_sync.contains(node);
         partition.leader.is_some() && partition.replicas.iter().all(is_out)
     };
-    // Moves wait while any partition has no leader or has a replica out of sync.
-    if !metadata.all_partitions().all(|(_, partition)| is_whole(partition)) {
+    !metadata.all_partitions().all(|(_, partition)| is_whole(partition))
+}
+
+/// Returns a description of a partition that should have moved: it is still on a draining or removed node, although
+/// other nodes could take it.
+fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
+    if moves_wait(metadata, gone) {
         return None;
     }
     let takes =

@@ -15,11 +15,13 @@ mod access;
 mod acknowledged;
 mod after_loss;
 mod attempts;
+mod calls;
 mod cluster_time;
 mod committed;
 mod compaction;
 mod complete_copies;
 mod conduct;
+mod conservation;
 mod controller;
 mod convergence;
 mod coordination;
@@ -27,12 +29,15 @@ pub mod databases;
 mod disruption;
 mod durable_promise;
 mod election_safety;
+mod exemptions;
 mod features;
 mod fencing_tokens;
 mod formation;
 mod forwards;
 mod gossip;
 mod groups;
+mod health;
+mod health_reports;
 mod leader_append_only;
 mod leader_completeness;
 mod leases;
@@ -55,11 +60,13 @@ mod readiness;
 mod records;
 mod resources;
 mod retained;
+mod service;
 mod session_ids;
 mod state_machine_safety;
 mod steps;
 mod stored;
 mod survivor;
+mod tally;
 mod transactions;
 mod watches;
 
@@ -71,9 +78,9 @@ use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
-use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::partition::metadata::{Delta, Metadata};
 use rivven_cluster::partition::replicas::Replicas;
-use rivven_cluster::raft::{Entry, Indexes, Membership, Role, Snapshot, SoftState};
+use rivven_cluster::raft::{Content, Entry, Indexes, Membership, Role, Snapshot, SoftState};
 use rivven_cluster::session::command_in;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::swim::Swim;
@@ -90,11 +97,13 @@ use crate::kit::faults::Fault;
 pub use self::acknowledged::Acknowledged;
 pub use self::after_loss::AfterLoss;
 pub(crate) use self::attempts::Attempts;
+pub use self::cluster_time::LONG_SESSION;
 pub use self::committed::Committed;
 pub use self::complete_copies::CompleteCopies;
 pub use self::coordination::{Coordination, Observation};
 pub use self::durable_promise::DurablePromise;
 pub use self::election_safety::ElectionSafety;
+pub use self::exemptions::{Exemption, Ground};
 pub use self::features::{Features, level_of};
 pub use self::fencing_tokens::FencingTokens;
 pub use self::formation::Formation;
@@ -112,10 +121,12 @@ pub use self::one_cluster::OneCluster;
 pub use self::oracle::Oracle;
 pub use self::records::{ClientResponse, Records, ReplicaState, Restored};
 pub use self::resources::Resources;
+pub use self::service::{CallReport, Needs};
 pub use self::session_ids::SessionIds;
 pub use self::state_machine_safety::StateMachineSafety;
 pub use self::stored::Stored;
 pub use self::survivor::Survivor;
+pub use self::tally::{Count, Tally};
 pub use self::transactions::{Applied, Found, Times, Transactions};
 pub use self::watches::{Watched, Watches};
 pub use crate::cluster::checkers::linearizability::linearizable;
@@ -124,11 +135,13 @@ pub use crate::kit::rule::{Rule, Verdict, Violation};
 
 use self::cluster_time::ClusterTime;
 use self::compaction::Compaction;
+use self::conservation::Conservation;
 use self::controller::Controller;
 use self::databases::{Contents, Databases};
 use self::disruption::Disruption;
 use self::forwards::Forwards;
 use self::groups::Groups;
+use self::health::Health;
 use self::links::Links;
 use self::machines::Machines;
 use self::procedures::Procedures;
@@ -136,6 +149,7 @@ use self::promises::Promises;
 use self::read_indexes::ReadIndexes;
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
+use self::service::Service;
 use self::steps::Steps;
 use crate::kit::rule::broken;
 
@@ -186,6 +200,10 @@ pub struct Checkers {
     access: access::Permissions,
     links: Links,
     controller: Controller,
+    service: Service,
+    health: Health,
+    conservation: Conservation,
+    tally: Tally,
     /// Simulated time since the run began.
     now: Duration,
     /// Last index of the longest log so far.
@@ -241,6 +259,11 @@ impl Checkers {
         checkers.promise =
             Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
         checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
+        checkers.records.retries_within = shape.retries_within();
+        checkers.service = Service::of(scenario);
+        for exemption in Exemption::of_plan(scenario) {
+            checkers.exempt(exemption);
+        }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
         let limits = shape.limits();
@@ -276,6 +299,33 @@ impl Checkers {
         if !self.has_failed() && !self.ignored.contains(&violation.rule) {
             self.violation = Some(violation);
         }
+    }
+
+    /// Records the verdict on a case that a rule is about.
+    pub fn judge(&mut self, rule: Rule, verdict: Verdict) {
+        self.count(rule);
+        self.note(verdict);
+    }
+
+    /// Records that a rule has judged a case.
+    pub fn count(&mut self, rule: Rule) {
+        self.count_all(rule, 1);
+    }
+
+    fn count_all(&mut self, rule: Rule, cases: u64) {
+        if !self.ignored.contains(&rule) {
+            self.tally.judge(rule, cases);
+        }
+    }
+
+    /// Records that a case is not judged.
+    pub fn exempt(&mut self, exemption: Exemption) {
+        self.tally.exempt(exemption);
+    }
+
+    /// Returns what the rules have judged, and what they have not.
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
     /// Records that a rule was broken.
@@ -314,7 +364,7 @@ impl Checkers {
     pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
         if self.has_reported_divergence.is_none() && !self.has_forgiven && !self.clusters.is_elsewhere(node) {
             let verdict = self.databases.check(app, node, found);
-            self.note(verdict);
+            self.judge(Rule::Database, verdict);
         }
     }
 
@@ -325,6 +375,7 @@ impl Checkers {
 
     /// Checks that some node has reported the wrong results of `node`.
     pub fn has_diverged(&mut self, node: u64) {
+        self.count(Rule::Divergence);
         if self.has_reported_divergence == Some(false) {
             self.broken(
                 Rule::Divergence,
@@ -335,7 +386,8 @@ impl Checkers {
 
     /// Stops checking most rules after a fault that Raft does not tolerate. Only [`Rule::Invariant`] and
     /// [`Rule::Stored`] are still checked.
-    pub fn forgive(&mut self) {
+    pub fn forgive(&mut self, exemption: Exemption) {
+        self.exempt(exemption);
         self.has_forgiven = true;
         self.coordination = None;
         let asked = [Rule::Invariant, Rule::Stored];
@@ -345,7 +397,7 @@ impl Checkers {
     /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
     pub fn splits(&mut self, until: Duration) {
         let is_checked = !self.ignored.contains(&Rule::OneCluster);
-        self.forgive();
+        self.forgive(Exemption::SplitBrain);
         self.ignored.retain(|rule| *rule != Rule::OneCluster || !is_checked);
         self.clusters.excuse(until);
     }
@@ -432,6 +484,7 @@ impl Checkers {
 
     /// Records that the disk of `node` may have lost or changed data without an error.
     pub fn suspect(&mut self, node: u64) {
+        self.exempt(Exemption::DamagedNodeExcused);
         self.suspects.insert(node);
     }
 
@@ -460,7 +513,7 @@ impl Checkers {
     pub fn roll_back(&mut self, node: u64) {
         self.suspect(node);
         self.stored.replaced(node);
-        self.forgive();
+        self.forgive(Exemption::RevertedDisk);
     }
 
     /// Checks whether the disk of `node` may have lost or changed data without an error.
@@ -474,6 +527,10 @@ impl Checkers {
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
+        self.exempt(Exemption::LostWrites);
+        self.exempt(Exemption::AfterRecovery);
+        self.count(Rule::Survivor);
+        self.health.members_changed = self.now;
         self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
         self.controller = Controller::default();
         let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
@@ -524,6 +581,7 @@ impl Checkers {
         if let Some(time) = self.cluster_time.as_mut().filter(|_| self.latest_leader.1 == node) {
             time.forget_after(durable.hard_state.term);
         }
+        self.conservation.started(node);
         self.access.started(node);
         self.tokens.started(node);
         self.steps.started(node);
@@ -547,11 +605,12 @@ impl Checkers {
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
         let kept = self.promises.started(node, durable);
         let verdict = self.stored.started(node, durable, kept.is_ok());
+        self.count_all(Rule::Stored, u64::from(durable.snapshot.is_some()));
         match kept {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             Err(_) if self.suspects.contains(&node) && !is_forgotten => {
                 self.note(verdict);
-                self.forgive();
+                self.forgive(Exemption::RevertedDisk);
             }
             kept => self.note(kept),
         }
@@ -586,10 +645,15 @@ impl Checkers {
         if let Input::Message { from, message } = input {
             self.hears(node, from.value(), message);
         }
+        if let Input::Request { id, request, .. } = input {
+            self.conservation.asked(node, *id, request, self.now);
+        }
         self.read_indexes.input(node, input, self.commit);
         // Earlier releases have no access control, and serve removed nodes.
         if self.features.supports(node, ACCESS_CONTROL) {
             self.access.input(node, input);
+            let is_named = input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
+            self.count_all(Rule::Access, is_named.into());
         }
         self.steps.input(node, input);
         self.compaction.input(node, input, self.now);
@@ -614,7 +678,7 @@ impl Checkers {
                 self.formation.stands(node, standing);
             }
             let verdict = self.logs.written(node, &batch);
-            self.note(verdict);
+            self.judge(Rule::LogMatching, verdict);
             self.copies.written(&batch.entries);
             for snapshot in batch.snapshot.iter().chain(&batch.compact) {
                 self.copies.saved(snapshot);
@@ -632,8 +696,10 @@ impl Checkers {
 
     fn hears(&mut self, node: u64, from: u64, message: &Message) {
         let verdict = self.features.hears(node, message);
-        self.note(verdict);
+        self.judge(Rule::Features, verdict);
         if let Message::Raft(message) = message {
+            self.count(Rule::Alarm);
+            self.health.is_in_touch(node, self.now);
             self.read_leases.hears(node, message, self.now);
             self.disruption.hears(node, from, message);
             if let Some(votes) = &mut self.votes {
@@ -646,6 +712,7 @@ impl Checkers {
             && message.is_probe()
             && from != self.latest_leader.1
         {
+            self.exempt(Exemption::DeposedLeader);
             self.readiness.misled(node, self.now);
         }
     }
@@ -676,6 +743,10 @@ impl Checkers {
 
     /// Checks a batch that `node` hands to its disk.
     fn begins_write(&mut self, node: u64, batch: &WriteBatch) {
+        self.count_all(
+            Rule::LeaderAppendOnly,
+            (self.latest_leader.1 == node && !batch.entries.is_empty()).into(),
+        );
         let verdict = self.append_only.write(node, batch, &self.logs);
         self.note(verdict);
         let verdict = self.resources.write(node, batch);
@@ -704,6 +775,8 @@ impl Checkers {
             self.clusters.write(node, batch);
         }
         if let Output::Reply { reply, .. } = output {
+            self.count_all(Rule::OneCluster, matches!(reply, Reply::Done { .. }).into());
+            self.count_all(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }).into());
             let verdict = self.clusters.answers(node, reply, self.now);
             self.note(verdict);
         }
@@ -716,63 +789,72 @@ impl Checkers {
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
                 let verdict = self.sessions.opened(node, *session);
-                self.note(verdict);
+                self.judge(Rule::SessionIds, verdict);
             }
             Output::Write(batch) => self.begins_write(node, batch),
             Output::Send { to: Peer::Node(to), message: Message::Raft(message) } => {
                 self.read_leases.sends(node, message);
                 let verdict = self.promises.send(node, to.value(), message);
-                self.note(verdict);
+                self.judge(Rule::DurablePromise, verdict);
             }
             Output::Gossip(_) => {
                 let verdict = self.gossip.says(node);
                 self.note(verdict);
             }
-            Output::Event(Event::Gossip(_)) => self.gossip.stirs(node),
-            Output::Event(Event::Metadata { at, deltas }) => {
-                self.metadata.changed(node, *at);
-                self.records.changed(node, deltas);
-            }
-            Output::Event(Event::Standing(standing)) => self.stands(node, *standing),
-            Output::Event(Event::Halted { reason: Halt::Removed }) => {
-                if !self.removed().any(|removed| removed == node) {
-                    let what = format!("node {node} stops as if it had been removed");
-                    self.broken(Rule::Invariant, what);
-                }
-            }
-            Output::Event(Event::Halted { reason: Halt::Outdated(_) }) => self.outdated(node),
-            Output::Event(Event::Formed { .. } | Event::TakenIn) => self.features.joined(node),
-            Output::Event(Event::Alarm { from, refusal }) if !self.forgers.contains(&from.value()) => {
-                let what = format!("node {node} refuses what node {from} says: {refusal:?}");
-                self.broken(Rule::Alarm, what);
-            }
-            Output::Event(Event::Diverged(difference)) => match &mut self.has_reported_divergence {
-                Some(has_reported) => *has_reported = true,
-                None if self.suspects.contains(&node) => {}
-                None => self.difference = Some(format!("node {node} reports: {difference}")),
-            },
-            Output::Event(Event::QueryPanicked { reason }) if reason == ledger::DEFECT => {}
-            Output::Event(Event::StateUnreadable { .. }) if self.expects_unreadable_state => {}
-            Output::Event(event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. })) => {
-                self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
-            }
-            Output::Event(Event::FetchingState(gap)) if !self.suspects(node) => {
-                let verdict = self.databases.lacks_state(node, *gap);
-                self.note(verdict);
-            }
-            Output::Event(Event::RecordsRepaired { .. }) => self.has_repaired(node),
+            Output::Event(event) => self.event(node, event),
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }
             | Output::Send { .. }
             | Output::Dial(_)
             | Output::HangUp(_)
-            | Output::Reply { .. }
-            | Output::Event(_) => {}
+            | Output::Reply { .. } => {}
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no rule is about the others")]
+    fn event(&mut self, node: u64, event: &Event) {
+        match event {
+            Event::Gossip(_) => self.gossip.stirs(node),
+            Event::Metadata { at, deltas } => {
+                self.metadata.changed(node, *at);
+                self.records.changed(node, deltas);
+            }
+            Event::Standing(standing) => self.stands(node, *standing),
+            Event::Halted { reason: Halt::Removed } if !self.removed().any(|removed| removed == node) => {
+                let what = format!("node {node} stops as if it had been removed");
+                self.broken(Rule::Invariant, what);
+            }
+            Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
+            Event::Formed { .. } | Event::TakenIn => {
+                self.count(Rule::Formation);
+                self.features.joined(node);
+            }
+            Event::Alarm { from, refusal } if !self.forgers.contains(&from.value()) => {
+                let what = format!("node {node} refuses what node {from} says: {refusal:?}");
+                self.broken(Rule::Alarm, what);
+            }
+            Event::Diverged(difference) => match &mut self.has_reported_divergence {
+                Some(has_reported) => *has_reported = true,
+                None if self.suspects.contains(&node) => {}
+                None => self.difference = Some(format!("node {node} reports: {difference}")),
+            },
+            Event::QueryPanicked { reason } if reason == ledger::DEFECT => {}
+            Event::StateUnreadable { .. } if self.expects_unreadable_state => {}
+            event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. }) => {
+                self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
+            }
+            Event::FetchingState(gap) if !self.suspects(node) => {
+                let verdict = self.databases.lacks_state(node, *gap);
+                self.note(verdict);
+            }
+            Event::RecordsRepaired { .. } => self.has_repaired(node),
+            _ => {}
         }
     }
 
     fn has_repaired(&mut self, node: u64) {
+        self.count(Rule::Repair);
         if !self.suspects(node) && !self.decayed.contains(&node) {
             self.broken(Rule::Repair, format!("node {node} replaces records on a sound disk"));
         }
@@ -784,6 +866,8 @@ impl Checkers {
         else {
             return;
         };
+        self.count(Rule::Invariant);
+        self.health.stepped(node, self.now);
         self.last = self.last.max(indexes.last);
         if indexes.commit > self.commit {
             self.commit = indexes.commit;
@@ -794,6 +878,7 @@ impl Checkers {
             if self.latest_leader.1 != node {
                 self.readiness.misled(node, self.now);
             }
+            self.health.is_in_touch(node, self.now);
             self.controller.leads(standing.term, indexes);
             if let Some(time) = &mut self.cluster_time {
                 time.leads(standing.term, indexes.last, self.now);
@@ -849,26 +934,33 @@ impl Checkers {
             self.broken(Rule::StateMachineSafety, what);
         }
         let verdict = self.resources.settled(node, outputs);
-        self.note(verdict);
+        self.judge(Rule::Resources, verdict);
         let (Some(standing), Some(indexes)) = (standing, indexes) else { return };
         if self.clusters.is_elsewhere(node) {
             return;
         }
         let verdict = self.monotone.settled(node, standing.term, indexes);
-        self.note(verdict);
+        self.judge(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let settled = indexes.commit.min(indexes.persisted);
         let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
         self.note(verdict);
         self.access.settled(node, indexes.commit);
         for at in self.committed.take_news() {
+            self.count(Rule::Committed);
+            if matches!(self.copies.content(at), Some(Content::Change(_))) {
+                self.health.members_changed = self.now;
+            }
             let verdict = self.access.committed(at.index, self.copies.content(at));
             self.note(verdict);
             if let Some(coordination) = &mut self.coordination {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);
             }
-            let verdict = self.cluster_time.as_mut().map(|time| time.committed(at, self.copies.content(at)));
+            let verdict = self
+                .cluster_time
+                .as_mut()
+                .map(|time| time.committed(at, self.copies.content(at), self.copies.feature_level()));
             self.note(verdict.unwrap_or(Ok(())));
             self.note(self.features.committed(
                 self.copies.content(at),
@@ -881,11 +973,24 @@ impl Checkers {
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 self.records.ordered(&ordered.deltas);
                 let verdict = self.controller.ordered(&ordered, state);
-                self.note(verdict);
+                self.judge(Rule::Efficiency, verdict);
+                self.placed(&ordered.deltas);
             }
             let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);
         }
+    }
+
+    /// Records committed changes of the metadata.
+    fn placed(&mut self, deltas: &[Delta]) {
+        if !deltas.is_empty() {
+            self.health.placed = self.now;
+            self.service.placed(self.copies.metadata(), self.now);
+        }
+        self.count_all(
+            Rule::CompleteCopies,
+            deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))).into(),
+        );
     }
 
     /// Checks the work of one step of `node`.
@@ -898,7 +1003,7 @@ impl Checkers {
     pub fn shows_token(&mut self, node: u64, token: Term) {
         if !self.clusters.is_elsewhere(node) {
             let verdict = self.tokens.shows(node, token);
-            self.note(verdict.and(self.promises.leads(node, token)));
+            self.judge(Rule::FencingTokens, verdict.and(self.promises.leads(node, token)));
         }
     }
 
@@ -906,7 +1011,7 @@ impl Checkers {
     pub fn gossips(&mut self, node: u64, swim: Option<&Swim>) {
         if let Some(swim) = swim {
             let verdict = self.gossip.settled(node, swim);
-            self.note(verdict);
+            self.judge(Rule::Gossip, verdict);
         }
     }
 
@@ -919,6 +1024,7 @@ impl Checkers {
         self.note(verdict);
         let (verdict, is_new) = self.metadata.settled(node, metadata);
         self.note(verdict);
+        self.count_all(Rule::Metadata, is_new.into());
         if is_new && !self.ignored.contains(&Rule::Records) {
             let newest = newest_metadata(&self.copies, &self.metadata);
             self.note(newest.map_or(Ok(()), |newest| self.records.judge_candidates(newest)));
@@ -947,6 +1053,7 @@ impl Checkers {
 
     /// Checks what a producer or consumer received over the network.
     pub fn heard(&mut self, told: ClientResponse) {
+        self.count(Rule::Records);
         self.records.heard(told);
     }
 
@@ -957,7 +1064,10 @@ impl Checkers {
 
     /// Checks a node that was restored from that backup.
     pub fn backup_restored(&mut self, restored: &Restored) {
-        self.note(self.records.restored(restored, newest_metadata(&self.copies, &self.metadata)));
+        self.judge(
+            Rule::Survivor,
+            self.records.restored(restored, newest_metadata(&self.copies, &self.metadata)),
+        );
     }
 
     /// Checks the replicas of `node`, if it has any.
@@ -983,9 +1093,10 @@ impl Checkers {
         self.append_only.stands(node, standing);
         if standing.role == Role::Leader {
             let verdict = self.elections.leads(node, standing.term);
-            self.note(verdict);
+            self.judge(Rule::ElectionSafety, verdict);
+            self.judge_election(node);
             let verdict = LeaderCompleteness::judge(node, standing.term, &self.logs, &self.committed);
-            self.note(verdict);
+            self.judge(Rule::LeaderCompleteness, verdict);
         }
     }
 
@@ -1007,7 +1118,7 @@ impl Checkers {
         }
         for command in executed {
             let verdict = self.commands.applied(app, node, command);
-            self.note(verdict);
+            self.judge(Rule::StateMachineSafety, verdict);
             if let Some(coordination) = &mut self.coordination {
                 coordination.executed(command);
             }
@@ -1020,6 +1131,7 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
+        self.count(Rule::Application);
         if let Err(what) = app.check(machine) {
             self.broken(Rule::Application, format!("on node {node}: {what}"));
         }
@@ -1066,7 +1178,7 @@ impl Checkers {
     /// Checks a report of a member of the consumer group.
     pub fn delivered(&mut self, delivery: Delivery) {
         let verdict = self.groups.delivered(delivery, &self.records);
-        self.note(verdict);
+        self.judge(Rule::Groups, verdict);
     }
 
     /// Returns the highest commit index of any node so far.
@@ -1098,9 +1210,13 @@ impl Checkers {
         history: &History,
         is_sampled: bool,
     ) -> Result<(), Undecided> {
+        let done = history.counts().done;
+        self.count_all(Rule::Acknowledged, done);
+        self.count_all(Rule::Oracle, done);
         self.note(Acknowledged::judge(history, &self.commands));
         self.note(Oracle::judge(app, history, &self.commands));
-        self.note(Liveness::judge(shape, history));
+        self.judge_liveness(shape, history);
+        self.count_at_end();
         self.note(self.records.judge_unwritten());
         let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));
         for verdict in verdicts.into_iter().flatten() {
@@ -1112,8 +1228,25 @@ impl Checkers {
             return Ok(());
         }
         let verdict = linearizable(app, history)?;
+        self.count_all(Rule::Linearizability, done);
         self.note(verdict);
         Ok(())
+    }
+
+    /// Counts what only the end of a run judges, or leaves out.
+    fn count_at_end(&mut self) {
+        match self.coordination.as_ref().map(Coordination::judged) {
+            Some(Some(counts)) => {
+                for (rule, cases) in counts {
+                    self.count_all(rule, cases);
+                }
+            }
+            Some(None) => self.exempt(Exemption::IncompleteLog),
+            None => {}
+        }
+        for exemption in self.records.exemptions() {
+            self.exempt(exemption);
+        }
     }
 
     /// Returns the nodes that were removed from the cluster.

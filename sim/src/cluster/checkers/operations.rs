@@ -1,13 +1,11 @@
 //! (Ours) Passes what operators see and do to the checkers of readiness and procedures.
 
-use std::collections::BTreeSet;
-
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Node;
 use rivven_cluster::state_machine::StateMachine;
 
 use super::readiness::Ready;
-use super::{Checkers, newest_metadata, procedures};
+use super::{Checkers, Rule};
 
 impl Checkers {
     /// Checks the health that `node` reports.
@@ -23,22 +21,16 @@ impl Checkers {
         let metadata = machine.metadata();
         if machine.health().ready.is_ok() {
             let ready = Ready { applied: indexes.applied, members, metadata };
-            self.note(self.readiness.judge(id, &ready, self.procedures.predecessors(id), self.now));
+            self.judge(
+                Rule::Readiness,
+                self.readiness.judge(id, &ready, self.procedures.predecessors(id), self.now),
+            );
         }
     }
 
-    /// Checks that the cluster can spare a node that an operator stops while no fault occurs. `running` are the nodes
-    /// whose processes run.
-    pub fn operator_stops(&mut self, node: u64, running: impl IntoIterator<Item = u64>) {
-        let running: BTreeSet<NodeId> = running.into_iter().filter_map(NodeId::new).collect();
-        if let Some(node) = NodeId::new(node) {
-            self.note(procedures::judge_stop(
-                node,
-                &running,
-                self.committed.members(),
-                newest_metadata(&self.copies, &self.metadata),
-            ));
-        }
+    /// Records that an operator stops a node.
+    pub fn operator_stops(&mut self, node: u64) {
+        self.service.stops(Some(node), self.copies.metadata(), self.now);
     }
 
     /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.

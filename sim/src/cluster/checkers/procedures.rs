@@ -1,14 +1,10 @@
-//! (Ours, operating) A documented procedure never costs the quorum or the availability of a partition.
-//!
-//! The operator takes each step as soon as the manual allows. The checker judges the step when it is taken: the nodes that
-//! remain must be enough. Other faults can make any signal stale, so that part applies only while there are none.
+//! (Ours, operating) A replacement never enlarges the quorum, and the nodes that leave do not pass the leadership around.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::knobs::Knob;
-use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Membership;
 
@@ -80,48 +76,5 @@ impl Procedures {
                 format!("node {node} has lost its vote after {:?} of silence", now - at),
             ),
         }
-    }
-}
-
-/// Checks that the cluster can spare a node that an operator stops. `running` are the nodes that have caught up.
-pub fn judge_stop(
-    node: NodeId,
-    running: &BTreeSet<NodeId>,
-    members: &Membership,
-    metadata: Option<&Metadata>,
-) -> Verdict {
-    let violation = |why: String| {
-        broken(Rule::Procedures, format!("the manual lets an operator stop node {node}, although {why}"))
-    };
-    let others: BTreeSet<NodeId> = running.iter().copied().filter(|other| *other != node).collect();
-    if !members.is_quorum(&others) {
-        return violation(format!("{others:?} are no quorum of {members:?}"));
-    }
-    let Some(metadata) = metadata else { return Ok(()) };
-    for id in metadata.partitions_of(node) {
-        let (Some(record), Some(topic)) = (metadata.partition(id), metadata.topic(id.topic)) else {
-            continue;
-        };
-        let needed = usize::from(topic.spec.min_in_sync);
-        let can_spare =
-            record.leader.is_some() && record.reassignment.is_none() && record.replicas.len() > needed;
-        if can_spare && record.in_sync.iter().filter(|other| others.contains(other)).count() < needed {
-            return violation(format!("too few other replicas are in sync for {id}: {record:?}"));
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stopping_a_node_that_the_quorum_needs_is_a_violation() {
-        let all = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
-        let passes = |running: &[NodeId]| {
-            judge_stop(all[0], &running.iter().copied().collect(), &Membership::of_voters(all), None).is_ok()
-        };
-        assert_eq!([passes(&all), passes(&all[..2])], [true, false]);
     }
 }

@@ -13,7 +13,7 @@ use rivven_cluster::raft::Membership;
 use super::{Rule, Verdict, broken};
 
 /// Longest time for which a successful catch-up check counts: six seconds, on the slowest clock.
-const VALID: Duration = Duration::from_secs(11);
+pub(super) const VALID: Duration = Duration::from_secs(11);
 
 /// What a node knows when it reports that it is ready.
 pub struct Ready<'a> {

@@ -36,7 +36,7 @@ pub fn add_database(
     }
     shape.set_knob(Knob::BatchBytes, *pick(stream, &[1, 200, 60_000]));
     shape.set_knob(Knob::UnsyncedBytes, *pick(stream, &[1, 1, 500, 60_000]));
-    let is_plain = matches!(kind, Kind::Short | Kind::Long | Kind::Redb)
+    let is_plain = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb)
         && faults.iter().all(|window| {
             !window.fault.kind().is_operation() || window.fault.kind() == FaultKind::SlowMachine
         });

@@ -12,7 +12,7 @@ use crate::kit::faults::{FaultKind, Window};
 /// Draws the faults of a run.
 pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<FaultKind>) -> Vec<Window> {
     let plan = Plan::new(world, shape.nodes, shape.founders(), shape.faults_until);
-    let mut windows = plan.complete(stream, |kind| kind.fits(world, shape), shape.quorum_until);
+    let mut windows = plan.complete(stream, |kind| kind.fits(world, shape));
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
     windows.retain(|window| !without.contains(&window.fault.kind()));
     windows

@@ -36,7 +36,7 @@ pub fn add_machine(
     if has(&plan, FaultKind::Divergence) {
         return plan.silence_divergence();
     }
-    if kind == Kind::Short {
+    if matches!(kind, Kind::Short | Kind::Lasting) {
         match plan.stream.below(24) {
             0 | 1 => plan.poison(),
             2 | 3 => plan.failing_restore(),
@@ -101,11 +101,7 @@ impl Plan<'_> {
         self.shape.diverges_silently = true;
         self.shape.set_knob(Knob::ComparedBytes, 200);
         self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
-        let shape = &mut *self.shape;
-        for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
-        {
-            *time += SILENT;
-        }
+        self.shape.extend_faults(SILENT);
         let until = self.shape.faults_until - 1;
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
         for window in self.faults.iter_mut() {

@@ -1,11 +1,12 @@
 //! Plans the [faults](crate::kit::faults) that depend on the shape of a cluster, and the actions of its operators.
 
-mod ailment;
 mod database;
 mod draw;
 mod machine;
 mod operations;
 mod procedures;
+mod strikes;
+mod trials;
 
 pub use self::database::add_database;
 pub(crate) use self::draw::of_tape;
@@ -13,3 +14,4 @@ pub use self::draw::{budget, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::machine::add_machine;
 pub use self::operations::add_operation;
 pub use self::procedures::{add_everything, add_maintenance};
+pub use self::trials::add_trial;

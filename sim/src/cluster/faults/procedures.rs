@@ -71,7 +71,7 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
 
 impl Plan<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the last of the kinds")]
-    fn maintain(&mut self, kind: FaultKind) {
+    pub(super) fn maintain(&mut self, kind: FaultKind) {
         self.need_founders(if kind == FaultKind::ScaleDown { 4 } else { 3 });
         self.need_all_nodes();
         self.shape.replace_after = 0;
@@ -96,7 +96,7 @@ impl Plan<'_> {
             FaultKind::Decay => self.decay(),
             FaultKind::DiskFills => self.full_disks(),
             FaultKind::UnreadableState => self.unreadable_state(),
-            FaultKind::Ailment => self.ailment(node),
+            FaultKind::Ailment => self.slow_disks(node),
             _ => self.divergence(node),
         }
     }
@@ -104,18 +104,13 @@ impl Plan<'_> {
     /// Adds a procedure. Half of them start during the other faults.
     fn procedure(&mut self, fault: Fault) {
         let healed = self.shape.faults_until;
-        let begins = if self.stream.chance(1, 2) { self.stream.between(healed / 2, healed) } else { healed };
+        let is_early = self.stream.chance(1, 2) && self.shape.trial.is_none();
+        let begins = if is_early { self.stream.between(healed / 2, healed) } else { healed };
         if self.stream.chance(2, 3) {
             self.need_partitions();
         }
         self.add(begins, begins + 1, fault);
-        self.extend_recovery();
-    }
-
-    fn extend_recovery(&mut self) {
-        for time in [&mut self.shape.quorum_until, &mut self.shape.work_until, &mut self.shape.ends] {
-            *time += PROCEDURE_MAX;
-        }
+        self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
     /// Lets old records decay. They must be large enough to fill segments, and be read from the disk.
@@ -130,7 +125,7 @@ impl Plan<'_> {
             Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
         let healed = shape.faults_until;
         self.add(healed / 2, healed - 1, Fault::Decay);
-        self.extend_recovery();
+        self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without room.
@@ -144,14 +139,11 @@ impl Plan<'_> {
         shape.record_limits = None;
         shape.record_bytes_max = 3000;
         shape.upgrade_at = 0;
-        for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
-        {
-            *time += 4000;
-        }
+        shape.extend_faults(4000);
         for node in 1..=self.stream.between(1, self.shape.nodes + 1) {
             self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
         }
-        self.extend_recovery();
+        self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
     fn unreadable_state(&mut self) {

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::questions::{answers, questions};
 use crate::cluster::scenario::WorldKind;
+use crate::kit::faults::Transition;
 
 /// Declares an enum `Mark`, with a description of each variant.
 macro_rules! marks {
@@ -140,6 +141,15 @@ marks! {
     OwnAddressFound "a node found its gossip address through the transport",
     TokenRefused "a token was refused",
     RemovedNodeRefused "a removed node was refused",
+    SnapshotStruck "a fault struck at a step of a snapshot",
+    TransferStruck "a fault struck at a step of a transfer",
+    FetchStruck "a fault struck while a node fetched its state on disk",
+    JoinStruck "a fault struck at a step of a join",
+    BackupStruck "a fault struck at a step of a backup",
+    RepairStruck "a fault struck at a step of a repair",
+    UpgradeStruck "a fault struck at a step of an upgrade",
+    HandOverStruck "a fault struck at a transfer of the leadership",
+    Resigned "a leader resigned to a fitter voter",
     FlightReplayed "a flight recording was replayed",
     BackedUpOnline "a running cluster was backed up, and the backup was restored elsewhere",
 }
@@ -147,6 +157,21 @@ marks! {
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str((*self).into())
+    }
+}
+
+impl From<Transition> for Mark {
+    fn from(transition: Transition) -> Mark {
+        match transition {
+            Transition::Snapshot => Mark::SnapshotStruck,
+            Transition::Transfer => Mark::TransferStruck,
+            Transition::Fetch => Mark::FetchStruck,
+            Transition::Join => Mark::JoinStruck,
+            Transition::Backup => Mark::BackupStruck,
+            Transition::Repair => Mark::RepairStruck,
+            Transition::Upgrade => Mark::UpgradeStruck,
+            Transition::HandOver => Mark::HandOverStruck,
+        }
     }
 }
 
@@ -179,6 +204,14 @@ impl Mark {
                     | Mark::InputsBatched
                     | Mark::LinkQueued
                     | Mark::VersionRaised
+                    | Mark::SnapshotStruck
+                    | Mark::TransferStruck
+                    | Mark::FetchStruck
+                    | Mark::JoinStruck
+                    | Mark::BackupStruck
+                    | Mark::RepairStruck
+                    | Mark::UpgradeStruck
+                    | Mark::HandOverStruck
                     | Mark::FlightReplayed
             )
     }
@@ -258,6 +291,7 @@ impl Coverage {
             Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
             Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
             Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
+            Output::Event(Event::Resigning { .. }) => self.note(Mark::Resigned),
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
             // The messages about a state on disk are at index 0, and have their kind as the length.
             Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {

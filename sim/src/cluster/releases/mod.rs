@@ -22,7 +22,7 @@ use self::protocol::{Call, Files, Limits, Refusal, Start, Turn};
 use crate::cluster::scenario::conditions::Program;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::scenario::{Scenario, WorldKind};
-use crate::kit::faults::FaultKind;
+use crate::kit::faults::{FaultKind, Window};
 
 /// Faults that such a node does not have: its disk is sound, and its program is the key-value store.
 const WITHOUT: [FaultKind; 14] = [
@@ -50,7 +50,9 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
     // A release has no knobs, and the world cannot see it shut down gracefully.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
-    let has_maintenance = scenario.faults.iter().any(|window| window.fault.kind() >= FaultKind::Decay);
+    let is_maintenance =
+        |window: &Window| window.fault.kind() >= FaultKind::Decay && window.fault.kind() != FaultKind::Strike;
+    let has_maintenance = scenario.faults.iter().any(is_maintenance);
     let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
     (shape.upgrade_at > 0 && is_possible).then_some(scenario)
 }

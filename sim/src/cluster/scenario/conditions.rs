@@ -62,3 +62,14 @@ pub struct RecordLimits {
     /// Maximum number of pending requests and reads.
     pub waiting: u64,
 }
+
+/// What a run demands of every call of every program. Their timeouts and leases are then as long as in production.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Trial {
+    /// A healthy quorum serves it while the faults of the other nodes last.
+    Lasting,
+    /// It succeeds during a graceful procedure, because there is no fault.
+    Graceful,
+}

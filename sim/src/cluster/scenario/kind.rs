@@ -11,6 +11,10 @@ use super::WorldKind;
 pub enum Kind {
     /// A few seconds of faults.
     Short,
+    /// A short run, after which the faults of a minority last while the other nodes must serve.
+    Lasting,
+    /// A procedure of the operations manual without any fault.
+    Graceful,
     /// Many faults, and long quiet phases after them.
     Long,
     /// An operation on the whole cluster, among other faults.
@@ -26,9 +30,11 @@ pub enum Kind {
 }
 
 /// Number of runs of each kind in a thousand. They follow from the costs of a run, in processor time relative to a short
-/// one: 2 for maintenance, 3 for redb, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
-const PURE: [(Kind, u64); 7] = [
-    (Kind::Short, 686),
+/// one: 2 for maintenance, 3 for redb or a trial, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
+const PURE: [(Kind, u64); 9] = [
+    (Kind::Short, 301),
+    (Kind::Lasting, 275),
+    (Kind::Graceful, 110),
     (Kind::Long, 20),
     (Kind::Operation, 85),
     (Kind::Redb, 50),
@@ -37,8 +43,10 @@ const PURE: [(Kind, u64); 7] = [
     (Kind::Everything, 25),
 ];
 /// The same for the turmoil world, which has no large clusters.
-const TURMOIL: [(Kind, u64); 6] = [
-    (Kind::Short, 520),
+const TURMOIL: [(Kind, u64); 8] = [
+    (Kind::Short, 300),
+    (Kind::Lasting, 110),
+    (Kind::Graceful, 110),
     (Kind::Long, 60),
     (Kind::Operation, 120),
     (Kind::Redb, 80),
@@ -76,7 +84,7 @@ impl Kind {
     /// Returns `true` if the faults of this kind of run end after a few seconds.
     #[must_use]
     pub fn is_short(self) -> bool {
-        matches!(self, Kind::Short | Kind::Redb | Kind::Maintenance | Kind::Everything)
+        !matches!(self, Kind::Long | Kind::Operation | Kind::Large)
     }
 }
 

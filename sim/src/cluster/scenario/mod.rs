@@ -7,6 +7,7 @@ pub mod conditions;
 mod draw;
 pub mod kind;
 pub mod shape;
+mod times;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Seed;
 use serde::{Deserialize, Serialize};
 
+use self::conditions::Trial;
 use self::kind::Kind;
 use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
 use crate::cluster::faults;
@@ -94,18 +96,21 @@ impl Scenario {
             Kind::Operation => faults::add_operation(variant, stream, world, &mut shape, &mut faults),
             Kind::Maintenance => faults::add_maintenance(variant, stream, world, &mut shape, &mut faults),
             Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
-            Kind::Short | Kind::Long | Kind::Redb | Kind::Large => {}
+            Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
         shape.read_by_lease(&mut root.stream("leases for reads", 0));
         shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
         shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
         shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
         shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
-        let has_newcomer = matches!(kind, Kind::Short | Kind::Long) && shape.newcomers > 0;
+        let has_newcomer = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && shape.newcomers > 0;
         shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);
         shape.backs_up = world == WorldKind::Pure && root.stream("backups", 0).chance(1, 6);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
         faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
+        shape.is_monitored = true;
+        shape.has_priorities = root.stream("priorities", 0).chance(1, 5);
+        faults::add_trial(kind, root, world, &mut shape, &mut faults);
         if shape.lease_reads {
             steady_clocks(&mut faults);
         }
@@ -226,8 +231,10 @@ impl Scenario {
             return senseless(format!("a time in the shape is longer than {TIME_MAX} ms"));
         }
         let micros = [shape.message_micros.1, shape.write_micros.1];
-        if micros.into_iter().any(|time| time > TIME_MAX * 1000) || shape.clients > 1000 {
-            return senseless("more than 1000 clients, or a delay longer than an hour".to_owned());
+        if micros.into_iter().any(|time| time > TIME_MAX * 1000) || shape.clients.max(shape.pace) > 1000 {
+            return senseless(
+                "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
+            );
         }
         if shape.coordinators > 1000 {
             return senseless("more than 1000 clients that take locks or watch keys".to_owned());
@@ -260,6 +267,9 @@ impl Scenario {
             }
             if window.ends > TIME_MAX || window.id > TIME_MAX || !window.fault.has_sound_sizes() {
                 return senseless(format!("fault {} has a number that is out of its range", window.id));
+            }
+            if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {
+                return senseless(format!("fault {}: a graceful trial has no {kind}", window.id));
             }
             if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
                 return senseless(format!("fault {}: leases for reads need a steadier clock", window.id));

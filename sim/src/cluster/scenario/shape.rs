@@ -21,19 +21,17 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
-use super::conditions::{OnDisk, Program, RecordLimits, Rest};
+use super::conditions::{OnDisk, Program, RecordLimits, Rest, Trial};
 use super::kind::{Kind, VARIANTS};
 pub use crate::kit::faults::NODES_MAX_LARGE;
 use crate::kit::runtime::choice::pick;
 
-/// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
-pub(crate) const RETRIES_WITHIN: Duration = Duration::from_secs(4);
-
 /// The kind of store. The in-memory model exists only in the pure world.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Store {
     /// An in-memory model of the storage contract, which keeps whole batches.
+    #[default]
     Batches,
     /// redb, on a simulated block device.
     Redb,
@@ -41,8 +39,8 @@ pub enum Store {
     Segments,
 }
 
-/// The shape of a run. Times are in milliseconds unless their name says otherwise.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+/// The shape of a run. Times are in milliseconds unless their name says otherwise. The default has no nodes.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Shape {
     /// Number of nodes. Node IDs start at 1.
     pub nodes: u64,
@@ -156,6 +154,21 @@ pub struct Shape {
     /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gossips_at_wildcard: bool,
+    /// What the run demands of every call, if it demands more than that the application's clients are served after the faults.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trial: Option<Trial>,
+    /// Factor by which clients lengthen their pauses while lasting faults are judged; 0 is the same as 1.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pace: u64,
+    /// Whether an operator polls the health of the cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_monitored: bool,
+    /// Whether the nodes have different priorities for the leadership.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_priorities: bool,
+    /// Whether a client opens a session that outlasts the run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_long_session: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retained_bytes: u64,
@@ -220,7 +233,7 @@ pub struct Shape {
     pub work_until: u64,
     /// End of the run. All nodes must have caught up by then.
     pub ends: u64,
-    /// Whether the phases after the faults end as soon as the cluster serves its clients again. If so, `quorum_until`,
+    /// Whether the phases after the faults end once the cluster has served its clients for a while. If so, `quorum_until`,
     /// `work_until` and `ends` are upper bounds.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub ends_early: bool,
@@ -349,7 +362,7 @@ impl Shape {
     /// Makes each phase long enough to be checked.
     fn plan_phases(&mut self, stream: &mut Stream) {
         let judged = stream.between(2000, 5000);
-        self.quorum_until = self.faults_until + self.service_bound() + self.patience + judged;
+        self.quorum_until = self.faults_until;
         self.work_until = self.quorum_until + self.service_bound() + judged;
         self.ends = self.work_until + 15_000;
     }
@@ -363,11 +376,7 @@ impl Shape {
         }
         self.ends_early = kind != Kind::Long;
         if kind.is_short() {
-            let less = self.faults_until - self.faults_until / 5;
-            for time in [&mut self.faults_until, &mut self.quorum_until, &mut self.work_until, &mut self.ends]
-            {
-                *time -= less;
-            }
+            self.end_faults_at(self.faults_until / 5);
             // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
             self.upgrade_at /= 2;
             if self.downgrade_at > 0 {
@@ -381,9 +390,8 @@ impl Shape {
         let before = self.service_bound();
         self.slow_names = true;
         let longer = self.service_bound() - before;
-        self.quorum_until += longer;
-        self.work_until += 2 * longer;
-        self.ends += 2 * longer;
+        self.work_until += longer;
+        self.ends += longer;
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
@@ -489,47 +497,8 @@ impl Shape {
         let until = seconds * 1000;
         Shape {
             nodes: 5,
-            newcomers: 0,
-            replace_after: 0,
-            gossip_period: 0,
-            without_gossip_seeds: false,
-            slow_names: false,
-            stale_names: false,
-            renews_certificates: false,
-            beat_interval: 0,
-            relieve_after: 0,
-            upgrade_at: 0,
-            downgrade_at: 0,
-            successors: 0,
-            survivor: 0,
-            goes_on_at: 0,
-            partitions: 0,
-            backlog: 0,
-            coordinators: 0,
-            lease_reads: false,
             program: Program::Map,
-            offloads: false,
-            sets_alarms: false,
-            diverges_silently: false,
-            on_disk: None,
-            old_level: 0,
-            group_members: 0,
-            stall_micros: 0,
-            link_kbits: 0,
-            record_bytes_max: 0,
-            tidies: false,
-            blunders: false,
-            restricts: false,
-            adds_by_hand: false,
-            backs_up: false,
-            gossips_at_wildcard: false,
-            records_flights: false,
             uses_node_machine: true,
-            retained_bytes: 0,
-            rest: None,
-            knobs: BTreeMap::new(),
-            record_limits: None,
-            snapshot_bytes: 0,
             clients: 1,
             election_min: 150,
             election_max: 300,
@@ -553,7 +522,7 @@ impl Shape {
             quorum_until: until,
             work_until: until,
             ends: until + 20_000,
-            ends_early: false,
+            ..Shape::default()
         }
     }
 
@@ -691,7 +660,12 @@ impl Shape {
                 steps::Limits { per_node: 1, total: 3 }
             },
         };
-        let replicas = replicas::Settings { retries_within: RETRIES_WITHIN, ..replicas::Settings::default() };
+        let mut replicas =
+            replicas::Settings { retries_within: self.retries_within(), ..replicas::Settings::default() };
+        if self.trial.is_some() {
+            // As with the defaults, a producer waits three times as long as a leader does for a follower.
+            replicas.replica.lag_max = Duration::from_millis(self.timeout() / 3);
+        }
         let rack = Some(format!("rack{}", node % 3));
         (self.beat_interval > 0).then_some(Partitioning {
             weight: 1,
@@ -702,18 +676,15 @@ impl Shape {
         })
     }
 
+    /// Returns the priority of a node for the leadership.
+    pub fn priority(&self, node: u64) -> u8 {
+        if self.has_priorities { [2, 0, 1][to_usize(node % 3)] } else { 0 }
+    }
+
     /// Returns the limits on what a leader has in flight.
     pub fn flow(&self) -> Flow {
         let appends_in_flight_max = to_usize(self.appends_in_flight_max);
         Flow { append_bytes_max: self.append_bytes_max, appends_in_flight_max, ..Flow::default() }
-    }
-
-    /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
-    pub fn service_bound(&self) -> u64 {
-        // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
-        // its full patience for an answer that never comes, and then once more to find the leader.
-        let names = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
-        2000 + 6 * self.election_max + 2 * self.patience + names
     }
 }
 

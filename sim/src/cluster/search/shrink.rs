@@ -66,6 +66,8 @@ impl Shrink for Scenario {
                 shape.gossips_at_wildcard = Default::default();
             })
         },
+        |scenario| changed(scenario, |shape| shape.is_monitored = false),
+        |scenario| changed(scenario, |shape| shape.has_priorities = false),
         |scenario| changed(scenario, |shape| shape.backs_up = false),
         |scenario| changed(scenario, |shape| shape.restricts = false),
         |scenario| {
@@ -93,9 +95,12 @@ impl Shrink for Scenario {
         if !self.faults.iter().all(leaves_voters) {
             return false;
         }
-        let lasting = self.faults.iter().filter(|window| window.ends > self.shape.faults_until);
+        let lasting = self
+            .faults
+            .iter()
+            .filter(|window| window.ends > self.shape.faults_until && !window.fault.kind().is_graceful());
         let mut broken = damaged_nodes(&self.faults);
-        broken.extend(lasting.flat_map(|window| window.fault.nodes()));
+        broken.extend(lasting.flat_map(|window| window.fault.victims()));
         broken.len() <= budget(&self.shape, voters_taken(&self.faults))
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use rivven_cluster::primitives::lock;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::checkers::{Rule, Violation};
+use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::observe::features::{Feature, Meetings};
 use crate::cluster::scenario::{Scenario, WorldKind};
@@ -71,11 +71,17 @@ pub struct Summary {
     /// Pairs of features that have met in a run.
     #[serde(default)]
     pub meetings: Meetings,
+    /// What the rules have judged, and the exemptions that have applied.
+    #[serde(default)]
+    pub tally: Tally,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
     /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
+    /// Invariants that were not checked.
+    #[serde(default)]
+    pub ignored: BTreeSet<Rule>,
     /// Seeds that violated an invariant, in ascending order.
     pub violations: Vec<(u64, Violation)>,
 }
@@ -96,6 +102,7 @@ impl Summary {
         self.undecided += u64::from(report.undecided);
         self.effects.add(&report.effects);
         self.marks.add(&report.marks);
+        self.tally.add(&report.tally);
         self.meetings.add(report);
         self.planned.extend(scenario.faults.iter().map(|window| window.fault.kind()));
         if let Some(violation) = &report.violation {
@@ -119,8 +126,10 @@ impl Summary {
         self.undecided += other.undecided;
         self.effects.add(&other.effects);
         self.marks.add(&other.marks);
+        self.tally.add(&other.tally);
         self.meetings.merge(other.meetings);
         self.planned.extend(other.planned);
+        self.ignored.extend(other.ignored);
         self.is_selection |= other.is_selection;
         self.violations.extend(other.violations);
         self.violations.sort_by_key(|(seed, _)| *seed);
@@ -137,6 +146,13 @@ impl Summary {
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
 
+    /// Returns the rules that have judged in too few runs, each with the number that it needs.
+    pub fn idle_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
+        let mut idle = self.tally.idle_rules(self.seeds, world);
+        idle.retain(|(rule, _)| !self.ignored.contains(rule));
+        idle
+    }
+
     /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
     pub fn strangers(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
         if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
@@ -151,6 +167,7 @@ impl Summary {
     pub fn is_clean(&self, world: WorldKind) -> bool {
         let covers = self.idle_faults().is_empty()
             && self.idle_marks(world).is_empty()
+            && self.idle_rules(world).is_empty()
             && self.strangers(world).is_empty();
         self.violations.is_empty() && (covers || !self.is_covering())
     }
@@ -159,7 +176,7 @@ impl Summary {
 /// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
 pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !order.only.is_empty();
-    let summary = Mutex::new(Summary { is_selection, ..Summary::default() });
+    let summary = Mutex::new(Summary { is_selection, ignored: order.ignored.clone(), ..Summary::default() });
     let seeds = order.from..order.from.saturating_add(order.seeds);
     each_seed(seeds, order.shard, order.jobs, |seed| {
         let scenario = Scenario::draw_without(seed, order.world, &order.without);

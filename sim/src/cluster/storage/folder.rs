@@ -471,6 +471,14 @@ impl Folder for SimFolder {
         self.sync_some(FileOperation::SyncOwnName, |_| None)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        let capacity = lock(&self.space).capacity;
+        Some(
+            capacity
+                .map_or(u64::MAX, |capacity| to_u64(capacity.saturating_sub(lock(&self.disk).now().used()))),
+        )
+    }
+
     fn place(&self) -> String {
         "the simulated folder".to_owned()
     }

@@ -1,31 +1,70 @@
 //! An operator who backs up the running cluster over the network. The world restores each backup elsewhere.
 
+use core::time::Duration;
+
 use rivven_cluster::driver::backup::OnGap;
 use rivven_cluster::node::Caller;
+use rivven_cluster::quic::OnlineBackupError;
+use tokio::time::sleep;
 
-use super::stage::{Actor, Phase, WorkloadEvent};
+use super::calls::CallError;
+use super::stage::{Actor, WorkloadEvent};
+use crate::cluster::checkers::{CallReport, Needs};
 use crate::cluster::scenario::{Scenario, WorldKind};
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Address;
 use crate::kit::faults::FaultKind;
 
-/// Returns whether a run takes backups. Its faults must not be able to lose acknowledged data, or to keep a node from starting.
+/// Shortest time between two backups.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns whether a run takes backups. No operation may replace the cluster or its state machine.
 pub(super) fn is_planned(scenario: &Scenario) -> bool {
+    use FaultKind::{Ailment, SlowMachine, Strike, WrongProgram};
     let loses_data = |kind: FaultKind| {
-        kind.damages() || kind == FaultKind::WrongProgram || (kind.is_operation() && !kind.is_procedure())
+        let is_harmless = kind.is_procedure() || matches!(kind, Ailment | SlowMachine | Strike);
+        kind == WrongProgram || (kind.is_operation() && !is_harmless)
     };
     scenario.world == WorldKind::Pure
         && scenario.shape.backs_up
         && !scenario.faults.iter().any(|window| loses_data(window.fault.kind()))
 }
 
+/// Takes backups until one has succeeded after the work is over.
 pub(super) async fn take(actor: Actor) {
     let client = actor.open(Caller::Operator);
-    while !actor.is_over() {
+    loop {
         actor.pause(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
-        let mut file = Vec::new();
-        if let Some(Ok(report)) = actor.before(Phase::Over, client.back_up(&mut file, OnGap::Continue)).await
-        {
-            actor.report(WorkloadEvent::BackedUp(file, report));
+        let (began, mut file) = (actor.moment().now, Vec::new());
+        let backup = async {
+            match client.back_up(&mut file, OnGap::Continue).await {
+                // A backup to a stream depends on the node that it has begun with.
+                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(Err((address, reason))),
+                ended => ended.map(Ok),
+            }
+        };
+        let is_served = match actor.call(backup).await {
+            Ok(Err((address, reason))) => {
+                let needs = Needs::Node(node_id(Address::of(&address).node));
+                let failure = Some(format!("{address} has interrupted a backup: {reason}"));
+                actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+                false
+            }
+            Ok(Ok(report)) => {
+                for gap in &report.gaps {
+                    let (needs, failure) =
+                        (Needs::Topic(gap.topic.clone()), Some(format!("a backup has a gap: {gap}")));
+                    actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+                }
+                actor.report(WorkloadEvent::BackedUp(file, report));
+                true
+            }
+            Err(error) => !error.is_outage(),
+        };
+        if is_served && actor.is_over() {
+            return;
         }
+        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -13,7 +13,6 @@ use rivven_cluster::client::{
 };
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Operation, Transaction};
-use rivven_cluster::node::Caller;
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
@@ -24,13 +23,17 @@ use super::formats::{GROUP, PREFIX};
 use super::names::FIRST_TOPIC;
 use super::records::{open_manager, report_records};
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
-use crate::cluster::checkers::{Delivery, Processed};
+use crate::cluster::checkers::{Delivery, Needs, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
 
 /// Time that a member has for the records of a partition that it must give up.
 const HAND_OVER: Duration = Duration::from_millis(800);
+
+fn topic() -> Needs {
+    Needs::Topic(FIRST_TOPIC.to_owned())
+}
 
 /// A recipe of the manual.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -99,7 +102,7 @@ impl Plan {
             while actor.phase() < Phase::Drained {
                 sleep(if actor.is_over() { actor.millis(100, 300) } else { actor.millis(100, 1500) }).await;
                 actor.rest(Traffic::Log).await;
-                let client = actor.open(Caller::Client);
+                let client = actor.start();
                 if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
                     self.take_part(&actor, &client, manager).await;
                 }
@@ -135,7 +138,7 @@ impl Plan {
         let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
         let joined =
             GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
-        let Ok(mut member) = joined.await else { return };
+        let Ok(mut member) = actor.call_with(topic(), joined).await else { return };
         let mut last: Option<(Instant, RecordPosition)> = None;
         while actor.works_on(Traffic::Log) || actor.is_over() {
             // The next call marks the last records as processed.
@@ -145,18 +148,17 @@ impl Plan {
                 let (member, at) = (name.clone(), actor.moment().last);
                 actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
-            match actor.before(Phase::Drained, member.next_before_end()).await {
+            match actor.before(Phase::Drained, actor.call_with(topic(), member.next_before_end())).await {
                 None => break,
                 Some(Ok(Some(records))) => {
                     let taken = Instant::now();
                     last = self.process(actor, &mut member, records).await.map(|position| (taken, position));
                 }
-                Some(Ok(None) | Err(_)) if actor.phase() == Phase::Drained => break,
+                Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
             }
             if actor.fails_one_in(60) {
-                // The program crashes: nothing that it still wants to send reaches a node.
-                return client.close();
+                return actor.crash(client);
             }
             if !actor.is_over() && actor.one_in(80) {
                 break;
@@ -168,7 +170,7 @@ impl Plan {
         if let Some((_, position)) = &last {
             member.finish_before(position.offset());
         }
-        if member.close().await.is_ok() {
+        if actor.call(member.close()).await.is_ok() {
             actor.reach(Mark::GroupLeft);
         }
     }
@@ -198,13 +200,15 @@ impl Plan {
                 member.finish_before(end);
                 Ok(Processed::AtLeastOnce)
             }
-            (Guarantee::AtMostOnce, false) => member.commit().await.map(|()| Processed::Once),
+            (Guarantee::AtMostOnce, false) => actor.call(member.commit()).await.map(|()| Processed::Once),
             (Guarantee::AtMostOnce, true) => {
-                member.commit_before(end, Transaction::new()).await.map(|_| Processed::Once)
+                actor.call(member.commit_before(end, Transaction::new())).await.map(|_| Processed::Once)
             }
-            (Guarantee::ExactlyOnce, false) => member.commit_with(result).await.map(|_| Processed::Once),
+            (Guarantee::ExactlyOnce, false) => {
+                actor.call(member.commit_with(result)).await.map(|_| Processed::Once)
+            }
             (Guarantee::ExactlyOnce, true) => {
-                member.commit_before(end, result).await.map(|_| Processed::Once)
+                actor.call(member.commit_before(end, result)).await.map(|_| Processed::Once)
             }
             (Guarantee::Elsewhere, _) => {
                 let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
@@ -234,16 +238,20 @@ impl Plan {
     /// Inspects the group as an operator does. Rewinds it if its records may come again, or else removes its members.
     async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
-        let _ =
-            tokio::join!(biased; GroupPositions::list(client), positions.committed(), positions.members());
+        tokio::join!(
+            biased;
+            actor.demand(GroupPositions::list(client)),
+            actor.demand(positions.committed()),
+            actor.demand(positions.members()),
+        );
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
-            let _ = client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence()).await;
+            actor.demand(client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence())).await;
             return;
         }
         if actor.one_in(3) {
-            let _ = positions.delete().await;
+            actor.demand(positions.delete()).await;
         } else if let Ok(start) = positions.find(0, StartAt::Earliest).await {
-            let _ = positions.store(&[start]).await;
+            actor.demand(positions.store(&[start])).await;
         }
     }
 }

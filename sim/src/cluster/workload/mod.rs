@@ -11,6 +11,7 @@
 //! | [`admin`] | an administrator who constantly changes topics and placement |
 //! | `backups` | an operator who backs up the running cluster |
 //! | `blunders` | a client and an operator whose requests must all fail |
+//! | `monitor` | an operator who polls the health, and clients that keep a lease or a session |
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
@@ -18,6 +19,7 @@ mod alarms;
 pub mod app;
 mod backups;
 mod blunders;
+mod calls;
 pub mod coordination;
 pub mod default_app;
 pub(crate) mod formats;
@@ -25,6 +27,7 @@ pub mod group;
 pub mod history;
 pub mod ledger;
 mod marks;
+mod monitor;
 pub(crate) mod names;
 mod operator;
 mod procedures;

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::records::open_manager;
 use super::stage::{Actor, HostCommand, Phase, WorkloadEvent};
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::authority;
 use crate::cluster::world::names::{Address, Names};
@@ -152,7 +152,10 @@ impl Operator {
             let own = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
             let are_ready = health.members.iter().all(|member| member.not_ready.is_none());
             match &own.stop_obstacle {
-                Some(StopObstacle::Partitions { .. }) if are_ready => Ok(()),
+                Some(StopObstacle::Partitions { .. }) if are_ready => {
+                    self.actor.report(WorkloadEvent::Exempt(Exemption::NoSpareReplica));
+                    Ok(())
+                }
                 Some(obstacle) => Err(format!("{obstacle}: {health:?}")),
                 None => Ok(()),
             }
@@ -192,7 +195,7 @@ impl Operator {
         let signs = async {
             loop {
                 sleep(INTERVAL * 3).await;
-                let _ = self.client.sign_pending_joins(authority(0)).await;
+                self.actor.demand(self.client.sign_pending_joins(authority(0))).await;
             }
         };
         tokio::select! {
@@ -224,7 +227,7 @@ impl Operator {
             let id = token.id();
             self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
                 .await;
-            let _ = self.client.tokens().await;
+            self.actor.demand(self.client.tokens()).await;
         } else if self.actor.one_in(2)
             && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
         {
@@ -283,8 +286,11 @@ impl Operator {
         }
         let (name, recovery, retention) = (SCRATCH.to_owned(), Recovery::Manual, Retention::default());
         let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
-        let _ =
-            self.client.propose_metadata(Command::CreateTopic { spec, assignments: vec![vec![node]] }).await;
+        self.actor
+            .demand(
+                self.client.propose_metadata(Command::CreateTopic { spec, assignments: vec![vec![node]] }),
+            )
+            .await;
         true
     }
 
@@ -319,9 +325,12 @@ impl Operator {
         let others = metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
         let Some((partition, record)) = self.actor.pick(others) else { return };
         let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
-        let _ = self
-            .client
-            .propose_metadata(Command::StartReassignment { partition, epoch: record.epoch, target })
+        self.actor
+            .demand(self.client.propose_metadata(Command::StartReassignment {
+                partition,
+                epoch: record.epoch,
+                target,
+            }))
             .await;
     }
 

@@ -6,13 +6,11 @@ use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::app::Application;
-use super::stage::{WorkloadEnvironment, WorldHandle};
-use super::{admin, backups, blunders, coordination, group, operator, procedures, records, tenants};
+use super::stage::{WorkloadEnvironment, WorkloadEvent, WorldHandle};
+use super::{admin, backups, blunders, coordination, group, monitor, operator, procedures, records, tenants};
+use crate::cluster::checkers::Exemption;
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
-
-/// Number of clients that write during a rolling restart, so that one has a request in flight when a node stops.
-const WRITERS: usize = 8;
 
 /// The programs of a run, which have not started yet.
 pub(crate) struct Programs(Vec<BoxFuture<()>>);
@@ -55,14 +53,16 @@ impl Programs {
                 all.push(Box::pin(coordination::probe_results(actor(), window)));
             } else if window.fault == Fault::Poison && app.coordinates() {
                 all.push(Box::pin(coordination::send_poison(actor(), window)));
-            } else if window.fault == Fault::RollingRestart
-                && scenario.world == WorldKind::Turmoil
-                && app.coordinates()
-            {
-                for _ in 0..WRITERS {
-                    all.push(Box::pin(coordination::write_through_restarts(actor())));
-                }
             }
+        }
+        if shape.is_monitored {
+            all.push(Box::pin(monitor::poll_health(actor())));
+        }
+        if shape.trial.is_some() && app.coordinates() {
+            all.push(Box::pin(monitor::keep_lease(actor())));
+        }
+        if shape.has_long_session {
+            all.push(Box::pin(monitor::open_long_session(actor())));
         }
         if shape.blunders {
             all.push(Box::pin(blunders::commit(actor())));
@@ -73,6 +73,8 @@ impl Programs {
         // A run without other programs stays one that can be copied.
         if !all.is_empty() && backups::is_planned(scenario) {
             all.push(Box::pin(backups::take(actor())));
+        } else if shape.backs_up && scenario.world == WorldKind::Pure && !all.is_empty() {
+            actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
         Programs(all)
     }

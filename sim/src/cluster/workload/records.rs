@@ -23,15 +23,10 @@ use tokio::time::Instant;
 
 use super::formats::FORMAT;
 use super::stage::{Actor, Phase, WorkloadEvent};
-use crate::cluster::checkers::{ClientResponse, Rule};
+use crate::cluster::checkers::{ClientResponse, Exemption, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::scenario::shape::RETRIES_WITHIN;
 
-/// Time for which a producer repeats a batch.
-pub const RETRIES: Duration = Duration::from_millis(1500);
-/// Time after the faults in which producers keep their pace while a procedure goes on, in milliseconds.
-const FULL_SPEED: u64 = 25_000;
 /// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
 const LINK_SHARE: u64 = 8;
 
@@ -71,7 +66,7 @@ pub(super) async fn open_manager(
 ) -> Option<Arc<PartitionManager>> {
     let opened = async {
         loop {
-            match PartitionManager::open(client.clone(), PartitionSettings::default()).await {
+            match actor.call(PartitionManager::open(client.clone(), PartitionSettings::default())).await {
                 Ok(manager) => {
                     manager.register_format(FORMAT, |batch| records::decode(&batch.bytes, batch.count));
                     return Arc::new(manager);
@@ -98,12 +93,14 @@ fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
     let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
-    let settings = ProducerSettings { acks, timeout: RETRIES, patience, batch_bytes, batch_records: 3 };
+    let settings =
+        ProducerSettings { acks, timeout: actor.timeout(), patience, batch_bytes, batch_records: 3 };
     let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
     let order = LastCommitted::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
+            let needs = Needs::Topic(topic.clone());
             let producer = producers.entry(topic).or_insert_with_key(open);
             let (is_spread, mut bytes) = (actor.one_in(4), 0);
             for _ in 0..=actor.below(4) {
@@ -115,7 +112,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let (record, partition) =
                     (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
-                let sending = send(actor.clone(), Arc::clone(producer), acks, partition, record);
+                let sending =
+                    send(actor.clone(), Arc::clone(producer), needs.clone(), acks, partition, record);
                 pending.spawn(order.clone().check(actor.clone(), sent, sending));
             }
             // Beyond the bandwidth of a link, no implementation could keep up.
@@ -126,10 +124,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
         while pending.len() > 6 {
             pending.join_next().await.transpose().expect("sending does not panic");
         }
-        // With tiny limits, a new replica would hardly gain on the producers, and a procedure would take too long.
-        let is_overdue = actor.phase() == Phase::Quorum
-            && actor.millis_elapsed() > actor.shape().faults_until + FULL_SPEED;
-        actor.pause(1, if is_overdue { 4000 } else { 240 }).await;
+        actor.pause(1, 240).await;
         actor.rest(Traffic::Records).await;
     }
     pending.join_all().await;
@@ -159,22 +154,37 @@ impl LastCommitted {
 async fn send(
     actor: Actor,
     producer: Arc<Producer>,
+    needs: Needs,
     acks: Acks,
     partition: Option<u32>,
     record: Record,
 ) -> Option<(PartitionId, Offset)> {
     let value = record.value.clone();
-    let result = match partition {
-        Some(partition) if actor.one_in(8) => {
-            let written =
-                producer.send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record]))).await;
-            written.inspect(|_| actor.reach(Mark::OpaqueWritten))
+    let sending = async {
+        match partition {
+            Some(partition) if actor.one_in(8) => {
+                let written = producer
+                    .send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record])))
+                    .await;
+                written.inspect(|_| actor.reach(Mark::OpaqueWritten))
+            }
+            Some(partition) => producer.send_to(partition, record).await,
+            None => producer.send(record).await,
         }
-        Some(partition) => producer.send_to(partition, record).await,
-        None => producer.send(record).await,
     };
-    match result {
-        Ok(written) => match written.offset.filter(|_| acks == Acks::All) {
+    let began = Instant::now();
+    let sending = async {
+        match sending.await {
+            // A single attempt has met a change of the leader.
+            Err(ProduceFailure::Unknown(_)) if acks != Acks::All && began.elapsed() < actor.timeout() => {
+                Ok(None)
+            }
+            sent => sent.map(Some),
+        }
+    };
+    match actor.call_with(needs, sending).await {
+        Ok(None) => actor.report(WorkloadEvent::Exempt(Exemption::NotIdempotent)),
+        Ok(Some(written)) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {
                 actor.report(WorkloadEvent::Told(ClientResponse::Record {
                     partition: written.partition,
@@ -194,6 +204,7 @@ async fn send(
 /// A consumer, with the offset of the record that it must return next.
 struct CheckedConsumer {
     consumer: Consumer,
+    needs: Needs,
     due: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
     sought_in: Option<PartitionId>,
@@ -210,7 +221,13 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
                 let consumer =
                     Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
-                CheckedConsumer { consumer, due: None, sought_in: None, seen: None }
+                CheckedConsumer {
+                    consumer,
+                    needs: Needs::Topic(topic.clone()),
+                    due: None,
+                    sought_in: None,
+                    seen: None,
+                }
             };
             let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
             match (actor.below(20), reading.consumer.position().cloned()) {
@@ -224,7 +241,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                     reading.sought_in = Some(position.partition());
                 }
                 (2, _) => {
-                    if reading.consumer.offsets().await.is_ok() {
+                    if actor.call_with(reading.needs.clone(), reading.consumer.offsets()).await.is_ok() {
                         reading.check_topic(&actor);
                     }
                 }
@@ -241,9 +258,10 @@ impl CheckedConsumer {
     /// Deletes old records, whose producers have stopped retrying, or else searches for an offset.
     async fn delete_or_search(&mut self, actor: &Actor, offset: Offset) {
         let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), offset));
-        if seen_at.elapsed() > RETRIES_WITHIN && actor.one_in(2) {
+        if seen_at.elapsed() > actor.shape().retries_within() && actor.one_in(2) {
             self.seen = None;
-            if self.consumer.delete_before(Offset::new(actor.below(old.value() + 1))).await.is_ok() {
+            let deletion = self.consumer.delete_before(Offset::new(actor.below(old.value() + 1)));
+            if actor.call_with(self.needs.clone(), deletion).await.is_ok() {
                 actor.reach(Mark::RecordsDeleted);
                 self.check_topic(actor);
             }
@@ -254,7 +272,7 @@ impl CheckedConsumer {
             wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
             old < batch.end()
         });
-        let found = found.await;
+        let found = actor.call_with(self.needs.clone(), found).await;
         if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
             let what = format!("a search for the batch at {wanted} has found offset {found}");
             actor.report(WorkloadEvent::Violated(Rule::Records, what));
@@ -271,7 +289,7 @@ impl CheckedConsumer {
     }
 
     async fn read(&mut self, actor: &Actor) {
-        let read = self.consumer.next_within(actor.millis(0, 200)).await;
+        let read = actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await;
         let Some(partition) = self.consumer.partition() else { return };
         match read {
             Ok(records) => {

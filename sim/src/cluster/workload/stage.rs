@@ -7,6 +7,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::access::ACCESS_CONTROL;
@@ -14,22 +15,21 @@ use rivven_cluster::driver::backup::Report;
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::Caller;
 use rivven_cluster::primitives::{lock, to_u64};
-use rivven_cluster::quic::{BoxFuture, Client, JoinConfig, JoinError, Welcome};
+use rivven_cluster::quic::{BoxFuture, Client, ClusterHealth, JoinConfig, JoinError, Welcome};
 use rivven_cluster::rng::{Seed, Stream};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::formats::LIFETIME_MAX;
-use crate::cluster::checkers::{Checkers, ClientResponse, Delivery, Observation, Rule};
+use crate::cluster::checkers::{
+    CallReport, Checkers, ClientResponse, Delivery, Exemption, Observation, Rule,
+};
 use crate::cluster::observe::coverage::{Coverage, Mark};
-use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::conditions::{Traffic, Trial};
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::identities::Holder;
 use crate::kit::faults::{Effects, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
-
-/// Timeout of a program's requests.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What a world provides to programs.
 pub(crate) trait WorkloadEnvironment: Send + Sync {
@@ -59,6 +59,8 @@ pub(crate) enum Phase {
     Over,
     /// The consumer group has processed its backlog.
     Drained,
+    /// The cluster has recovered, and has said so. No program sends further requests.
+    Settled,
 }
 
 impl Phase {
@@ -79,6 +81,13 @@ pub(crate) enum WorkloadEvent {
     Told(ClientResponse),
     Delivered(Delivery),
     Violated(Rule, String),
+    Called(CallReport),
+    /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
+    Health {
+        began: u64,
+        health: ClusterHealth,
+    },
+    Exempt(Exemption),
     /// The fault with this ID had an effect.
     Effect(u64, FaultKind),
     Reached(Mark),
@@ -118,7 +127,15 @@ impl WorkloadEvent {
             WorkloadEvent::Told(told) => checkers.heard(told),
             WorkloadEvent::Delivered(delivery) => checkers.delivered(delivery),
             WorkloadEvent::Violated(rule, what) => checkers.broken(rule, what),
-            WorkloadEvent::Effect(id, kind) => effects.count(id, kind),
+            WorkloadEvent::Called(report) => checkers.called(report),
+            WorkloadEvent::Health { began, health } => checkers.reports_health(began, health),
+            WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
+            WorkloadEvent::Effect(id, kind) => {
+                if kind.is_procedure() {
+                    checkers.count(Rule::Procedures);
+                }
+                effects.count(id, kind);
+            }
             WorkloadEvent::Reached(mark) => marks.note(mark),
             WorkloadEvent::Removes(nodes) => checkers.wants_removed(&nodes),
             WorkloadEvent::BackupBegins => checkers.backup_begins(),
@@ -182,7 +199,14 @@ impl WorldHandle {
         let number = to_u64(state.streams.len());
         let choices = Arc::new(Mutex::new(seed.stream("program", number)));
         state.streams.push(Arc::clone(&choices));
-        Actor { stage: self.clone(), site: Arc::clone(site), number, choices, client: None }
+        Actor {
+            stage: self.clone(),
+            site: Arc::clone(site),
+            number,
+            choices,
+            client: None,
+            has_crashed: Arc::default(),
+        }
     }
 
     /// Replaces the random streams of all programs.
@@ -252,6 +276,8 @@ pub(crate) struct Actor {
     pub(crate) number: u64,
     choices: Arc<Mutex<Stream>>,
     client: Option<Holder>,
+    /// Whether the program has crashed and not started again. Its calls fail meanwhile.
+    pub(super) has_crashed: Arc<AtomicBool>,
 }
 
 impl Actor {
@@ -275,7 +301,7 @@ impl Actor {
 
     /// Like [`Actor::one_in`], but only while faults occur.
     pub(crate) fn fails_one_in(&self, cases: u64) -> bool {
-        self.phase() == Phase::Faults && self.one_in(cases)
+        self.phase() == Phase::Faults && self.shape().trial != Some(Trial::Graceful) && self.one_in(cases)
     }
 
     /// Draws one of the items.
@@ -290,12 +316,17 @@ impl Actor {
         Duration::from_millis(self.draw(|choices| choices.between(least, most)))
     }
 
+    /// Returns the timeout of the program's calls.
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.shape().timeout())
+    }
+
     pub(crate) fn open(&self, caller: Caller) -> Client {
         self.open_as(self.client.filter(|_| caller == Caller::Client).unwrap_or_else(|| caller.into()))
     }
 
     pub(crate) fn open_as(&self, holder: Holder) -> Client {
-        self.site.client_of(None, holder, REQUEST_TIMEOUT, Seed::new(self.draw(Stream::draw)))
+        self.site.client_of(None, holder, self.timeout(), Seed::new(self.draw(Stream::draw)))
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -313,7 +344,7 @@ impl Actor {
         self.site.client_of(
             Some(address),
             self.client.unwrap_or_else(|| Caller::Client.into()),
-            REQUEST_TIMEOUT,
+            self.timeout(),
             Seed::new(self.draw(Stream::draw)),
         )
     }
@@ -356,7 +387,8 @@ impl Actor {
 
     /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
     pub(crate) async fn pause(&self, least: u64, most: u64) {
-        self.before(Phase::Over, sleep(self.millis(least, most))).await;
+        let pace = self.shape().pace_at(self.millis_elapsed());
+        self.before(Phase::Over, sleep(self.millis(least * pace, most * pace))).await;
     }
 
     /// Waits until a time in milliseconds.
@@ -406,7 +438,10 @@ impl Actor {
     }
 }
 
-/// Draws the lifetime of a session.
+/// Draws the lifetime of a session. In a trial, it is long enough for a failover.
 pub(super) fn draw_lifetime(actor: &Actor) -> Duration {
+    if actor.shape().trial.is_some() {
+        return actor.timeout();
+    }
     Duration::from_secs(1 + actor.below(LIFETIME_MAX))
 }

@@ -2,6 +2,7 @@
 
 use rivven_cluster::rng::Seed;
 
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::{NEVER, Shape};
 
 /// Time for which an operator puts the earlier release back, in milliseconds.
@@ -21,13 +22,16 @@ impl Upgrades {
         let mut choices = seed.stream("releases", 0);
         let mut steps = Vec::new();
         // The last part is for the time in which the last release was taken back.
-        let part = (shape.faults_until / (u64::from(releases) + 1)).max(1);
+        // A graceful trial begins when the nodes have recovered from these restarts.
+        let is_graceful = shape.trial == Some(Trial::Graceful);
+        let until = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
+        let part = (until / (u64::from(releases) + 1)).max(1);
         for release in (2..=releases).filter(|_| shape.upgrade_at != NEVER) {
             let begins = part * u64::from(release - 1);
             let times =
                 (1..=shape.nodes).map(|node| (begins + choices.below(part), node)).collect::<Vec<_>>();
             steps.extend(times.iter().map(|(at, node)| (*at, *node, release)));
-            if let (true, Some((at, node))) = (choices.chance(1, 3), times.first()) {
+            if let (true, Some((at, node))) = (choices.chance(1, 3) && !is_graceful, times.first()) {
                 let back = at + choices.below(part);
                 steps.extend([(back, *node, release - 1), (back + BACK, *node, release)]);
             }

@@ -1,23 +1,24 @@
-//! Ends the quiet phases of a run early: as soon as the operator is done and the cluster serves its clients again.
+//! The quiet phases of a run, and the conditions under which each one ends.
 //!
-//! Most of the processor time of a run would otherwise go into a healthy cluster whose clients work at full speed.
+//! Most of the processor time of a run would go into a healthy cluster whose clients work at full speed. So a phase that is not on
+//! trial ends once the operator is done and the cluster has served its clients for a while.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
+use rivven_cluster::raft::BIRTH;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cluster::checkers::{Checkers, Rule};
-use crate::cluster::scenario::Scenario;
+use crate::cluster::checkers::{Checkers, Liveness, Rule};
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::history::History;
 use crate::cluster::workload::stage::{Phase, WorldHandle};
-use crate::kit::faults::Fault;
 
 /// Interval between the checks whether a phase can end, in milliseconds.
 pub(super) const INTERVAL: u64 = 100;
-/// Shortest quiet phase, in milliseconds.
-const SHORTEST: u64 = 1000;
-/// Time by which the state of a ready node may lag, in milliseconds.
-const LAG: u64 = 2000;
+/// Time for which no call may fail before a quiet phase ends, in milliseconds.
+const SERVED: u64 = 2000;
 /// Time without progress after which a run that is overdue fails, in milliseconds.
 const STANDSTILL: u64 = 8000;
 
@@ -27,28 +28,18 @@ pub(super) struct Phases {
     /// Whether a procedure has outlasted the faults.
     awaits_operator: bool,
     is_drained: bool,
+    is_settled: bool,
     /// Hash of what keeps the run from ending, and the time since which it is the same.
     obstacle: (u64, u64),
 }
 
-/// What a world knows about its clients.
-pub(super) struct Service {
-    /// Whether any node has won an election.
-    pub(super) has_elected: bool,
-    /// Latest time since which every client has sent a call that was answered.
-    pub(super) since: u64,
-}
-
 impl Phases {
     pub(super) fn at(self, shape: &Shape, now: u64) -> Phase {
-        if self.is_drained { Phase::Drained } else { Phase::at(shape, now) }
-    }
-
-    /// Checks that the last fault is so long ago that it cannot make the signals of the manual stale. Decay can
-    /// come to light at any time.
-    pub(super) fn is_calm(scenario: &Scenario, now: u64) -> bool {
-        now >= scenario.shape.faults_until + LAG
-            && scenario.faults.iter().all(|window| window.fault != Fault::Decay)
+        match self {
+            Phases { is_settled: true, .. } => Phase::Settled,
+            Phases { is_drained: true, .. } => Phase::Drained,
+            Phases { .. } => Phase::at(shape, now),
+        }
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
@@ -56,7 +47,7 @@ impl Phases {
         &mut self,
         shape: &mut Shape,
         now: u64,
-        service: &Service,
+        history: &History,
         stage: &WorldHandle,
         checkers: &mut Checkers,
     ) {
@@ -68,16 +59,46 @@ impl Phases {
             return;
         }
         if core::mem::take(&mut self.awaits_operator) {
+            checkers.operator_is_done();
             shape.faults_until = now;
             shape.quorum_until = now;
         }
         let has_minority = now < shape.quorum_until;
         let since = if has_minority { shape.faults_until } else { shape.quorum_until };
-        // A cluster forms only with all of its founders.
-        let cannot_form = has_minority && !service.has_elected;
-        if cannot_form || (service.since >= since && now >= since + SHORTEST) {
+        if has_minority && checkers.commit_index() <= BIRTH.index {
+            checkers.cannot_form();
+            shape.quorum_until = now;
+            return;
+        }
+        let is_on_trial = has_minority && shape.trial == Some(Trial::Lasting);
+        if !is_on_trial
+            && Liveness::serves_since(shape, history, since).is_some_and(|since| now >= since + SERVED)
+        {
             *(if has_minority { &mut shape.quorum_until } else { &mut shape.work_until }) = now;
         }
+    }
+
+    /// Describes what keeps a cluster whose work is over from having settled, with the rule that demands it.
+    fn unsettled(
+        &mut self,
+        shape: &Shape,
+        present: &BTreeSet<u64>,
+        checkers: &mut Checkers,
+    ) -> Option<(Rule, String)> {
+        let backlog = checkers.backlog(present).filter(|_| !self.is_drained && shape.group_members > 0);
+        self.is_drained = backlog.is_none();
+        let converged = checkers.have_converged(shape, present);
+        let obstacle = (backlog.map(|what| (Rule::Groups, what)))
+            .or(converged.err().map(|what| (Rule::Liveness, what)))
+            .or_else(|| Some((Rule::Repair, checkers.unrepaired()?)));
+        if obstacle.is_some() || self.is_settled {
+            return obstacle;
+        }
+        let complaint = checkers.complaint(Duration::from_millis(shape.work_until), present);
+        let obstacle = (complaint.filter(|_| shape.is_monitored).map(|what| (Rule::Health, what)))
+            .or_else(|| Some((Rule::Leadership, checkers.preferred_voter(shape)?)));
+        self.is_settled = obstacle.is_none();
+        obstacle
     }
 
     /// Checks whether a run whose work is over can end. `is_idle` means that all clients have their answers.
@@ -89,23 +110,21 @@ impl Phases {
         is_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
-        let backlog = checkers.backlog(present).filter(|_| !self.is_drained && shape.group_members > 0);
-        self.is_drained = backlog.is_none();
-        let (rule, what) = match (checkers.have_converged(shape, present), backlog) {
-            (_, Some(what)) => (Rule::Groups, what),
-            (Err(what), None) => (Rule::Liveness, what),
-            (Ok(()), None) => match checkers.unrepaired() {
-                Some(what) => (Rule::Repair, what),
-                None if is_idle => return true,
-                None => (Rule::Liveness, "a client or a node still works".to_owned()),
-            },
+        let busy = || (!is_idle).then(|| (Rule::Liveness, "a client or a node still works".to_owned()));
+        let unsettled = self.unsettled(shape, present, checkers).or_else(busy);
+        let Some((rule, what)) =
+            unsettled.or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
+        else {
+            checkers.has_converged(shape, present);
+            return true;
         };
         let obstacle = xxh3_64(what.as_bytes());
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }
         // With tiny limits, a plan or a backlog may need longer. It gets more time as long as it advances.
-        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(shape.ends * 3 / 2);
+        let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
+        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest);
         if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }

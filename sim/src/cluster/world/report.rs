@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use crate::cluster::checkers::{Rule, Violation};
+use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::observe::recording::Recordings;
 use crate::cluster::releases::Release;
@@ -36,6 +36,8 @@ pub struct Report {
     pub effects: Effects,
     /// Coverage marks: the rare branches that the run reached.
     pub marks: Coverage,
+    /// What the rules have judged, and the exemptions that have applied.
+    pub tally: Tally,
     /// Calls of the clients, with their outcomes.
     pub history: History,
     /// Simulated time that passed.

@@ -63,17 +63,11 @@ impl Plan {
         Plan { world, nodes, founders, faults_until, windows: Vec::new(), damaged: BTreeSet::new(), taken: 0 }
     }
 
-    /// Draws bursts of the kinds that `fits` accepts, and then keeps a minority cut off until `quorum_until`.
+    /// Draws bursts of the kinds that `fits` accepts.
     #[cfg(feature = "quic")]
-    pub(crate) fn complete(
-        mut self,
-        mut stream: Stream,
-        fits: impl Fn(FaultKind) -> bool,
-        quorum_until: u64,
-    ) -> Vec<Window> {
+    pub(crate) fn complete(mut self, mut stream: Stream, fits: impl Fn(FaultKind) -> bool) -> Vec<Window> {
         let kinds = swarm(&mut stream, &self.kinds(fits));
         self.add_bursts(&mut stream, &kinds, 780);
-        self.leave_a_minority_broken(&mut stream, quorum_until);
         self.windows
     }
 
@@ -159,27 +153,6 @@ impl Plan {
         }
         window.id = to_u64(self.windows.len()) + 1;
         self.windows.push(window);
-    }
-
-    /// Cuts off a minority for some time after the other faults. The remaining quorum must serve again. The clients still reach
-    /// some nodes of the minority.
-    #[cfg(feature = "quic")]
-    fn leave_a_minority_broken(&mut self, stream: &mut Stream, quorum_until: u64) {
-        let most = to_u64(minority(self.founders, self.taken));
-        let count = stream.below(most + 1);
-        let mut broken = self.damaged.clone();
-        while to_u64(broken.len()) < count {
-            let node = stream.between(1, self.nodes + 1);
-            if !broken.insert(node) {
-                continue;
-            }
-            let is_lonely = stream.chance(1, 2);
-            let id = to_u64(self.windows.len()) + 1;
-            let (begins, ends) = (self.faults_until, quorum_until);
-            let fault =
-                if is_lonely { Fault::Partition { island: vec![node] } } else { Fault::Isolation { node } };
-            self.windows.push(Window { id, begins, ends, fault });
-        }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::strike::{Transition, Victim};
+
 /// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
 pub const NODES_MAX_LARGE: u64 = 60;
 
@@ -304,6 +306,15 @@ pub enum Fault {
         /// What replaces its database.
         by: Substitute,
     },
+    /// A host loses power for a moment, or a message is lost, at a step of a transition. It happens at most once.
+    Strike {
+        /// The transition.
+        transition: Transition,
+        /// Number of its steps, on any nodes, that pass first.
+        step: u64,
+        /// What is hit.
+        victim: Victim,
+    },
     /// A founder begins with another state or another program. It is corrected, and starts again on an empty disk.
     WrongFounder {
         /// The node.
@@ -390,6 +401,7 @@ impl Fault {
             | Fault::Decay
             | Fault::UnreadableState
             | Fault::Poison
+            | Fault::Strike { .. }
             | Fault::RollingRestart
             | Fault::RollingUpgrade
             | Fault::VolumeReplacement { .. }
@@ -419,6 +431,15 @@ impl Fault {
             Fault::SlowSync { most, .. } => (1..=HOUR).contains(most),
             _ => true,
         }
+    }
+
+    /// Returns the nodes that count as faulty. Of the two ends of a path, that is the first.
+    pub fn victims(&self) -> Vec<u64> {
+        let mut nodes = self.nodes();
+        if matches!(self, Fault::Clog { .. } | Fault::OneWay { .. } | Fault::Flapping { .. }) {
+            nodes.truncate(1);
+        }
+        nodes
     }
 
     /// Returns all nodes that the fault names.

@@ -91,6 +91,7 @@ kinds! {
     Poison "poison",
     FailingRestore "failing-restore",
     WrongDatabase "wrong-database",
+    Strike "strike",
     WrongFounder "wrong-founder",
     RollingRestart "rolling-restart",
     RollingUpgrade "rolling-upgrade",
@@ -125,6 +126,11 @@ impl FaultKind {
     /// Checks that the fault is a procedure of the operations manual.
     pub fn is_procedure(self) -> bool {
         self >= FaultKind::RollingRestart
+    }
+
+    /// Checks that the fault is an action of an operator that no client may notice.
+    pub fn is_graceful(self) -> bool {
+        self == FaultKind::HandOver || (self.is_procedure() && self != FaultKind::VolumeReplacement)
     }
 
     /// Checks that the fault is a request of an operator to the cluster.

@@ -155,9 +155,9 @@ impl Network {
         let plan = faults::bursts::Plan::new(WorldKind::Turmoil, self.nodes(), self.nodes(), until);
         // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
         let is_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
-        let mut faults = plan.complete(self.seed.stream("plan", 0), is_drawn, until);
+        let mut faults = plan.complete(self.seed.stream("plan", 0), is_drawn);
         faults.retain(|window| affects_datagrams(window.fault.kind()));
-        for window in faults.into_iter().filter(|window| window.begins < window.ends) {
+        for window in faults {
             self.plan.add(window.begins, window.ends, window.fault);
         }
         self

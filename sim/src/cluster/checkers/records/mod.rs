@@ -28,8 +28,8 @@ use rivven_cluster::time::WallSeconds;
 pub use self::restored::Restored;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
+use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
-use crate::cluster::scenario::shape::RETRIES_WITHIN;
 use crate::cluster::workload::formats::records_in;
 use crate::kit::quic::clock::WALL;
 
@@ -45,6 +45,8 @@ const PROVES_AFTER: u64 = 90;
 /// The records of all partitions, as the checker knows them.
 #[derive(Clone, Default)]
 pub struct Records {
+    /// Time in which a producer may repeat a batch.
+    pub(super) retries_within: Duration,
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
     logs: BTreeMap<u64, Logs<()>>,
     /// Records that were written at each offset in each leader epoch.
@@ -448,7 +450,7 @@ impl Records {
         }
         let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
         if let Some((now, sent)) = self.now.zip(dropped.iter().filter_map(|batch| sent(batch.stamp?)).max())
-            && now < *sent + RETRIES_WITHIN
+            && now < *sent + self.retries_within
         {
             return violation(format!(
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
@@ -566,6 +568,13 @@ impl Records {
     /// Returns the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
         self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+    }
+
+    /// Returns an exemption for each partition that was not fully judged.
+    pub fn exemptions(&self) -> Vec<Exemption> {
+        let lost = self.given_up.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost);
+        let unproved = self.unproved.iter().map(|_| Exemption::UnprovedRecords);
+        lost.chain(self.deletable.keys().map(|_| Exemption::AnyDeletion)).chain(unproved).collect()
     }
 
     /// Checks whether a partition may have lost committed records, as the manual allows.

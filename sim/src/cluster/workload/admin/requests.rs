@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::commands::{REPLICAS_MAX, create, create_large, draw_command};
+use crate::cluster::checkers::Needs;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::scenario::shape::NEVER;
 use crate::cluster::workload::names::FIRST_TOPIC;
@@ -36,12 +37,12 @@ pub(in crate::cluster::workload) async fn administer(actor: Actor, has_procedure
             manager.with_metadata(|metadata| (draw(&actor, metadata), metadata.partitions() > 0));
         match command.filter(|command| !has_procedure || spares_procedures(&actor, command)) {
             Some(command) if actor.one_in(2) => {
-                let client = client.clone();
-                pending.spawn(async move { drop(client.propose_metadata(command).await) });
+                let (actor, client) = (actor.clone(), client.clone());
+                pending.spawn(async move { actor.demand(client.propose_metadata(command)).await });
             }
             Some(command) => {
-                let (client, manager) = (client.clone(), Arc::clone(&manager));
-                pending.spawn(async move { drop(manage(&client, &manager, command).await) });
+                let (actor, client, manager) = (actor.clone(), client.clone(), Arc::clone(&manager));
+                pending.spawn(async move { actor.demand(manage(&client, &manager, command)).await });
             }
             None if has_topics => {
                 _ = pending.spawn(inspect(actor.clone(), client.clone(), Arc::clone(&manager)))
@@ -139,14 +140,17 @@ async fn inspect(actor: Actor, client: Client, manager: Arc<PartitionManager>) {
         actor.pick(metadata.nodes()).map(|(node, record)| (node, record.address.clone()))
     });
     let Some((node, address)) = found else { return };
+    let from = LogIndex::new(actor.below(actor.moment().last.value() + 2));
+    let needs = Needs::Node(node);
     match actor.below(6) {
-        0 => drop(client.status(&address).await),
-        1 => drop(client.state_machine_status(&address).await),
-        2 => drop(
-            client.entries(&address, LogIndex::new(actor.below(actor.moment().last.value() + 2)), 5).await,
-        ),
-        3 => drop(timeout(Duration::from_secs(2), client.snapshot(&address)).await),
-        4 => drop(manager.explain(node).await),
+        0 => actor.demand_with(needs, client.status(&address)).await,
+        1 => actor.demand_with(needs, client.state_machine_status(&address)).await,
+        2 => actor.demand_with(needs, client.entries(&address, from, 5)).await,
+        3 => {
+            // A node without room, or without a readable state, never completes it.
+            timeout(Duration::from_secs(2), actor.demand_with(needs, client.snapshot(&address))).await.ok();
+        }
+        4 => actor.demand(manager.explain(node)).await,
         _ => {
             let owner = manager
                 .ring()

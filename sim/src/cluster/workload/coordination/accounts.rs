@@ -52,17 +52,19 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
         accountant.read().await;
         actor.pause(5, 150).await;
     }
-    let Ok((_, metadata)) = client.metadata().await else { return };
+    let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
     accountant.spares_recipes = metadata.feature_level() >= SYSTEM_KEYS && !accountant.keys.has_prefix();
-    let Ok(session) = accountant.keys.client.open_session(draw_lifetime(actor)).await else { return };
+    let Ok(session) = actor.call(accountant.keys.client.open_session(draw_lifetime(actor))).await else {
+        return;
+    };
     while actor.works_on(Traffic::Log) {
         match actor.below(13) {
             12 => accountant.write_and_read_the_past(value()).await,
             0 | 1 => accountant.scan().await,
             2 | 3 => accountant.read().await,
             4 => accountant.write_plainly(value()).await,
-            5 if actor.one_in(8) => return drop(session.end().await),
-            5 => drop(session.renew().await),
+            5 if actor.one_in(8) => return actor.demand(session.end()).await,
+            5 => actor.demand(session.renew()).await,
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
@@ -138,9 +140,9 @@ impl Accountant<'_> {
         let called = actor.moment().now;
         let sent = async {
             if is_in_session {
-                session.transact(&transaction).await
+                actor.call(session.transact(&transaction)).await
             } else {
-                self.keys.client.transact(&transaction).await
+                actor.call(self.keys.client.transact(&transaction)).await
             }
         };
         let done = if actor.fails_one_in(20) {
@@ -168,8 +170,8 @@ impl Accountant<'_> {
             (&self.keys.client, Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) });
         let transaction =
             Transaction::new().then(Operation::put(UNMODELLED, value.clone())).then(Operation::Scan(past));
-        if let Err(refusal @ ClientError::Refused(_)) = client.transact(&transaction).await
-            && client.get(UNMODELLED).await == Ok(Some(value))
+        if let Err(refusal @ ClientError::Refused(_)) = self.actor.call(client.transact(&transaction)).await
+            && self.actor.call(client.get(UNMODELLED)).await == Ok(Some(value))
         {
             let what = format!("a transaction has written a key, and then failed: {refusal}");
             self.actor.report(WorkloadEvent::Violated(Rule::Transactions, what));
@@ -181,7 +183,9 @@ impl Accountant<'_> {
         let (actor, called) = (self.actor, self.actor.moment().now);
         let at = Some(self.known_at).filter(|at| *at > LogIndex::default() && actor.one_in(3));
         let limit = if actor.one_in(3) { 2 } else { 100 };
-        let Ok(page) = self.keys.client.scan(Scan { range: self.keys.accounts(), limit, at }).await else {
+        let Ok(page) =
+            actor.call(self.keys.client.scan(Scan { range: self.keys.accounts(), limit, at })).await
+        else {
             return;
         };
         let range = self.keys.range_in_store(self.keys.accounts());
@@ -204,12 +208,12 @@ impl Accountant<'_> {
             return self.read_stale(keys.key_in_store(&key)).await;
         }
         let (range, found) = match actor.below(4) {
-            0 => (Range::key(key.clone()), client.get(key).await.map(Found::Value)),
-            1 => (Range::key(key.clone()), client.version(key).await.map(Found::Version)),
-            2 => (keys.accounts(), client.count(keys.accounts()).await.map(Found::Count)),
+            0 => (Range::key(key.clone()), actor.call(client.get(key)).await.map(Found::Value)),
+            1 => (Range::key(key.clone()), actor.call(client.version(key)).await.map(Found::Version)),
+            2 => (keys.accounts(), actor.call(client.count(keys.accounts())).await.map(Found::Count)),
             _ => {
                 let in_store = |(key, entry): (Bytes, Entry)| (keys.key_in_store(&key), entry);
-                let entries = client.range(keys.accounts()).await;
+                let entries = actor.call(client.range(keys.accounts())).await;
                 (keys.accounts(), entries.map(|all| Found::Entries(all.into_iter().map(in_store).collect())))
             }
         };
@@ -237,10 +241,10 @@ impl Accountant<'_> {
         let (client, key) = (&self.keys.client, self.keys.account(self.actor));
         let expected = self.known.get(&key).map(|entry| entry.value.clone());
         match self.actor.below(4) {
-            0 => drop(client.compare_and_set(key, expected, value).await),
+            0 => self.actor.demand(client.compare_and_set(key, expected, value)).await,
             // A deletion is a transaction.
-            1 if self.known_at > LogIndex::default() => drop(client.delete(key).await),
-            _ => drop(client.put(key, value).await),
+            1 if self.known_at > LogIndex::default() => self.actor.demand(client.delete(key)).await,
+            _ => self.actor.demand(client.put(key, value)).await,
         }
     }
 }

@@ -16,12 +16,11 @@ mod recipes;
 mod teller;
 mod watcher;
 
-use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
 
 use self::recipes::Recipe;
-pub(super) use self::teller::{garble_state, probe_results, send_poison, write_through_restarts};
+pub(super) use self::teller::{garble_state, probe_results, send_poison};
 pub use super::formats::{LIFETIME_MAX, is_transaction, transaction_in};
 use super::stage::Actor;
 use crate::cluster::scenario::conditions::{Program, Traffic};
@@ -52,7 +51,7 @@ impl Plan {
                 if actor.is_over() {
                     return;
                 }
-                let (client, name) = (actor.open(Caller::Client), actor.number << 32 | start);
+                let (client, name) = (actor.start(), actor.number << 32 | start);
                 match number % 6 {
                     2 => accounts::keep(&actor, &client, name, self.transacts_at).await,
                     3 => watcher::watch(&actor, &client, name).await,

@@ -50,15 +50,15 @@ struct Participant<'a> {
 
 /// Takes part until the lease is lost. `name` is unique in the run.
 pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
-    let Ok(lease) = client.lease(draw_lifetime(actor)).await else { return };
+    let Ok(lease) = actor.call(client.lease(draw_lifetime(actor))).await else { return };
     if actor.one_in(4) {
-        let _ = lease.set_description(format!("program {name:x}")).await;
+        actor.demand(lease.set_description(format!("program {name:x}"))).await;
     }
     let [first, second] =
         [0, 1].map(|half| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") });
     tokio::join!(biased; first.run(recipes), second.run(recipes));
     if actor.one_in(2) {
-        let _ = lease.end().await;
+        actor.demand(lease.end()).await;
     }
 }
 
@@ -98,7 +98,7 @@ impl Participant<'_> {
     async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
         let (actor, patience) = (self.actor, self.actor.millis(1, 200));
         let lease = if actor.one_in(8) { self.lease.with_timeout(patience) } else { self.lease.clone() };
-        let entered = async {
+        let entered = actor.call(async {
             match (queue, turn) {
                 (Queue::Election, _) => lease.elect(NAME, self.name.clone()).await,
                 (Queue::Semaphore, _) => lease.acquire(NAME, PERMITS).await,
@@ -106,7 +106,7 @@ impl Participant<'_> {
                 (_, Turn::Shared) => lease.lock_shared(NAME).await,
                 (_, _) => lease.lock(NAME).await,
             }
-        };
+        });
         if actor.one_in(6) {
             timeout(patience, entered).await.map_err(|_| ClientError::NotFree)?
         } else {
@@ -136,12 +136,11 @@ impl Participant<'_> {
         actor.observe(Observation::Held(tenure));
         self.relies_on_lease();
         if actor.fails_one_in(8) {
-            // The program crashes: nothing that it still wants to send reaches a node.
-            self.client.close();
+            actor.crash(self.client);
         } else if actor.one_in(12) {
             self.have_broken(&guard, queue).await;
         } else if !actor.one_in(4) {
-            let _ = guard.release().await;
+            actor.demand(guard.release()).await;
         }
     }
 
@@ -149,23 +148,26 @@ impl Participant<'_> {
     async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
         let client = self.client;
         match (self.actor.below(6), queue) {
-            (0 | 1, _) => drop(guard.set_value(self.name.clone()).await),
+            (0 | 1, _) => self.actor.demand(guard.set_value(self.name.clone())).await,
             (2, _) => {
                 // Below this feature level, a plain write takes the key from its session.
-                let is_safe =
-                    client.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
+                let is_safe = self
+                    .actor
+                    .call(client.metadata())
+                    .await
+                    .is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
                 if let Some(key) = self.key_of(guard, queue).await.filter(|_| is_safe) {
-                    let _ = client.put(key, "overwritten").await;
+                    self.actor.demand(client.put(key, "overwritten")).await;
                 }
             }
             (3, Queue::Lock) => {
-                let places = client.lock_places(NAME).await.unwrap_or_default();
+                let places = self.actor.call(client.lock_places(NAME)).await.unwrap_or_default();
                 if places.iter().any(|place| place.token == guard.token() && !place.holds) {
                     self.violates(format!("the holder with token {} waits in {places:?}", guard.token()));
                 }
             }
             (3, Queue::Election) => {
-                if let Ok(Some((_, token))) = client.leader(NAME).await
+                if let Ok(Some((_, token))) = self.actor.call(client.leader(NAME)).await
                     && token < guard.token()
                     && guard.lease().remaining().is_some()
                 {
@@ -175,10 +177,10 @@ impl Participant<'_> {
                     ));
                 }
             }
-            (3, Queue::Service) => drop(client.instances(NAME).await),
+            (3, Queue::Service) => self.actor.demand(client.instances(NAME)).await,
             // A tool that copies keys leaves one without a session in the queue.
             (4, _) if self.actor.one_in(8) => {
-                drop(client.put(format!("{}copy", queue.prefix(NAME)), "").await)
+                self.actor.demand(client.put(format!("{}copy", queue.prefix(NAME)), "")).await
             }
             (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
             (_, _) => {}
@@ -187,14 +189,14 @@ impl Participant<'_> {
 
     /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
     async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
-        let entries = self.client.range(Range::prefix(queue.prefix(NAME))).await.ok()?;
+        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(NAME)))).await.ok()?;
         let (own, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
         let (waiter, _) =
             self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
         let eviction = Transaction::new()
             .when(own.clone(), Test::CreatedAt(entry.created))
             .then(Operation::delete(waiter.clone()));
-        self.client.transact(&eviction).await.ok().map(drop)
+        self.actor.call(self.client.transact(&eviction)).await.ok().map(drop)
     }
 
     fn violates(&self, what: String) {
@@ -202,14 +204,14 @@ impl Participant<'_> {
     }
 
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
-        let entries = self.client.range(Range::prefix(queue.prefix(NAME))).await.ok()?;
+        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(NAME)))).await.ok()?;
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
     }
 
     /// Deletes the key of its place, as an operator who breaks a lock does, and waits until the guard notices.
     async fn have_broken(&self, guard: &LockGuard, queue: Queue) {
         if let Some(key) = self.key_of(guard, queue).await
-            && self.client.delete(key).await == Ok(true)
+            && self.actor.call(self.client.delete(key)).await == Ok(true)
         {
             guard.lost().await;
             self.actor.reach(Mark::LockBroken);
@@ -221,10 +223,10 @@ impl Participant<'_> {
         let (actor, waits) = (self.actor, self.actor.one_in(2));
         let pass = || async {
             sleep(actor.millis(0, 150)).await;
-            let guard = self.lease.barrier(name, PARTICIPANTS).await?;
+            let guard = actor.call(self.lease.barrier(name, PARTICIPANTS)).await?;
             let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(PARTICIPANTS));
             actor.observe(Observation::Held(tenure));
-            if waits { guard.leave().await } else { guard.release().await }
+            if waits { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };
         tokio::try_join!(biased; pass(), pass(), pass())?;
         actor.reach(Mark::BarrierPassed);

@@ -20,21 +20,21 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Works until its session expires.
 pub(super) async fn serve(actor: &Actor, client: &Client) {
-    let Ok(session) = client.open_session(draw_lifetime(actor)).await else { return };
+    let Ok(session) = actor.call(client.open_session(draw_lifetime(actor))).await else { return };
     let (ledger, mut seen) = (client.typed::<Ledger<2>>(), 0);
     while actor.works_on(Traffic::Log) {
         let command = actor.draw(Command::draw);
         let result = match actor.below(6) {
-            0 => ledger.apply(&command).await,
-            1 => ledger.query(&actor.draw(Query::draw)).await,
+            0 => actor.call(ledger.apply(&command)).await,
+            1 => actor.call(ledger.query(&actor.draw(Query::draw))).await,
             2 => {
                 let query = Query::Deposited(seen);
-                let waits = timeout(actor.millis(50, 1000), ledger.watch(&query));
+                let waits = timeout(actor.millis(50, 1000), actor.call(ledger.watch(&query)));
                 let Some(Ok(result)) = actor.before(Phase::Over, waits).await else { continue };
                 result.inspect(|deposited| seen = *deposited)
             }
             3 => {
-                let result = ledger.query(&Query::Poison).await;
+                let result = actor.call(ledger.query(&Query::Poison)).await;
                 // Before the ledger is introduced, the query goes to the key-value store.
                 if result.is_ok() && actor.shape().program != Program::MapUpgrade {
                     actor.report(WorkloadEvent::Violated(
@@ -44,7 +44,7 @@ pub(super) async fn serve(actor: &Actor, client: &Client) {
                 }
                 result
             }
-            _ => session.typed::<Ledger<2>>().apply(&command).await,
+            _ => actor.call(session.typed::<Ledger<2>>().apply(&command)).await,
         };
         match result {
             Err(ClientError::SessionExpired) => return,
@@ -77,7 +77,7 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
     let client = actor.open(Caller::Client);
     actor.wait_until(window.begins).await;
     while actor.millis_elapsed() < window.ends {
-        let _ = client.propose(probe()).await;
+        actor.demand(client.propose(probe())).await;
         sleep(INTERVAL).await;
     }
     // The node may have passed its state on in a snapshot.
@@ -91,22 +91,5 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
     let client = actor.open(Caller::Client);
     actor.wait_until(window.begins).await;
-    let _ = client.propose(poison()).await;
-}
-
-/// Sends commands without a session while nodes shut down gracefully. None may be lost with its connection.
-pub(in crate::cluster::workload) async fn write_through_restarts(actor: Actor) {
-    let client = actor.open(Caller::Client);
-    actor.before(Phase::Quorum, core::future::pending::<()>()).await;
-    while actor.phase() == Phase::Quorum {
-        if let Err(ClientError::Unknown(reason)) = client.propose(probe()).await
-            && reason.contains("the node is shutting down")
-        {
-            actor.report(WorkloadEvent::Violated(
-                Rule::Procedures,
-                format!("a write has an unknown outcome: {reason}"),
-            ));
-        }
-        actor.pause(1, 30).await;
-    }
+    actor.demand(client.propose(poison())).await;
 }

@@ -32,11 +32,11 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         _ => keys.accounts(),
     };
     let opened = if range == Range::prefix(Queue::Election.prefix(NAME)) {
-        client.watch_election(NAME).await
+        actor.call(client.watch_election(NAME)).await
     } else if range == Range::prefix(Queue::Service.prefix(NAME)) {
-        client.watch_instances(NAME).await
+        actor.call(client.watch_instances(NAME)).await
     } else {
-        keys.client.watch(range.clone(), None).await
+        actor.call(keys.client.watch(range.clone(), None)).await
     };
     let Ok(mut watch) = opened else { return };
     if range == Range::prefix(QUIET) {
@@ -46,7 +46,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
     while actor.works_on(Traffic::Log) {
         let after = watch.after();
         // A watch that stops waiting misses nothing.
-        match actor.before(Phase::Over, timeout(actor.millis(50, 7000), watch.next())).await {
+        match actor.before(Phase::Over, timeout(actor.millis(50, 7000), actor.call(watch.next()))).await {
             Some(Ok(Ok(changes))) => {
                 let (range, changes) = (keys.range_in_store(range.clone()), keys.changes_in_store(changes));
                 actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
@@ -71,7 +71,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         }
         actor.pause(1, if actor.one_in(10) { 4000 } else { 200 }).await;
         if actor.one_in(10)
-            && let Ok(resumed) = keys.client.watch(range.clone(), Some(watch.after())).await
+            && let Ok(resumed) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
         {
             watch = resumed;
             actor.reach(Mark::WatchContinued);
@@ -83,8 +83,8 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
 async fn replay_history(actor: &Actor, keys: &Keys, name: u64) {
     let (range, mut after) = (keys.all(), LogIndex::default());
     for _ in 0..4 {
-        let Ok(mut watch) = keys.client.watch(range.clone(), Some(after)).await else { return };
-        match timeout(actor.millis(200, 500), watch.next()).await {
+        let Ok(mut watch) = actor.call(keys.client.watch(range.clone(), Some(after))).await else { return };
+        match timeout(actor.millis(200, 500), actor.call(watch.next())).await {
             Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => after = compacted.kept,
             // The history begins with the first transaction, which may be later.
             Ok(Ok(changes)) if after > LogIndex::default() => {

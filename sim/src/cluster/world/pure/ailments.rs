@@ -12,6 +12,7 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
+use crate::kit::rule::broken;
 use crate::kit::runtime::MILLISECOND;
 
 /// Time for which a name is stale, in milliseconds.
@@ -116,10 +117,9 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn end_ailment(&mut self, host: u64, what: Ailment) {
-        if self.ailment.is_some()
-            && let Err(what) = self.judge_ailment(host, what)
-        {
-            self.checkers.broken(Rule::Diagnosis, what);
+        if self.ailment.is_some() {
+            let verdict = self.judge_ailment(host, what).or_else(|what| broken(Rule::Diagnosis, what));
+            self.checkers.judge(Rule::Diagnosis, verdict);
         }
         self.ailment = None;
     }

@@ -1,5 +1,7 @@
 //! The state of the clients, which `clients` and `worker` drive.
 
+use core::time::Duration;
+
 use rivven_cluster::client::ClientMachine;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::Request;
@@ -20,8 +22,8 @@ pub(super) struct Worker<M> {
     pub(super) session: Option<LogIndex>,
     /// Time of the next call.
     pub(super) rests_until: u64,
-    /// Time at which the program sent the last call that was answered.
-    pub(super) served: u64,
+    /// Lifetime of most of its sessions.
+    pub(super) lifetime: Duration,
 }
 
 /// A call without an answer.

@@ -13,6 +13,7 @@ use super::event::{Attempt, Event, FIRST_CLIENT};
 use super::requests::IDLE;
 use super::{World, client_key, place};
 use crate::cluster::checkers::Attempts;
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::runtime::MILLISECOND;
@@ -23,11 +24,6 @@ impl<M> Client<M> {
     /// Checks that no request waits for an answer.
     pub(super) fn is_idle(&self) -> bool {
         self.worker.is_idle()
-    }
-
-    /// Returns the time at which it sent the last call that was answered.
-    pub(super) fn served(&self) -> u64 {
-        self.worker.served
     }
 }
 
@@ -42,8 +38,10 @@ impl<A: Application> World<A> {
             nodes.set_own(Names::default().own(own).name());
         }
         let machine = ClientMachine::new(nodes, self.seed.child("client", number));
-        let (worker, wakes_at) =
-            (Worker::new(number, self.seed.stream("workload", number)), number * MILLISECOND);
+        let (worker, wakes_at) = (
+            Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime()),
+            number * MILLISECOND,
+        );
         let attempts = Attempts::new(own.map(|own| Names::default().own(own).name()));
         self.clients.push(Client {
             number,
@@ -124,9 +122,10 @@ impl<A: Application> World<A> {
                     let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
                     let attempt = Attempt::new(client.number, (id, attempt), node);
-                    let is_local = client.own == Some(node);
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
+                    // A client that still runs is not in a process that stays paused.
+                    let is_local = client.own == Some(node) && !self.stays_paused(node);
                     self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE);
                 }
                 ClientOutput::Done { id, result } => {
@@ -166,8 +165,10 @@ impl<A: Application> World<A> {
     /// Lets a worker take its next steps. Returns when it wants to be woken.
     fn take_steps(&mut self, place: usize) -> u64 {
         let (now, shape) = (self.now, &self.scenario.shape);
-        let (has_faults, is_over) =
-            (now < shape.faults_until * MILLISECOND, now >= shape.work_until * MILLISECOND);
+        let (has_faults, is_over) = (
+            now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful),
+            now >= shape.work_until * MILLISECOND,
+        );
         let client = &mut self.clients[place];
         if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
             let pause = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);

@@ -1,12 +1,10 @@
 //! The faults of a state on disk in the pure world.
 
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Message, SnapshotMessage};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
-use super::event::Event;
 use super::process::Process;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
@@ -14,7 +12,6 @@ use crate::cluster::storage::content::Content;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::world::disk::DatabaseDisk;
 use crate::kit::faults::{FaultKind, Substitute, Window};
-use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::{Draw, pick};
 
 /// Number of calls that clients have made in another cluster.
@@ -46,19 +43,6 @@ impl<A: Application> World<A> {
         self.checkers.database_changed(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
         self.start_within(node, 10, 300);
-    }
-
-    /// Cuts the power after one request for a piece of the state in four, while there are faults.
-    pub(super) fn interrupt_transfer(&mut self, node: u64, message: &Message) {
-        let Message::Transfer(SnapshotMessage::Part { parcel, .. }) = message else { return };
-        // The messages about a state on disk are at index 0, and have their kind as the length.
-        let is_request = (parcel.at.index.value(), parcel.length) == (0, 1);
-        let has_faults =
-            !self.scenario.faults.is_empty() && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        if is_request && has_faults && self.choices.stream(Draw::Disk, node).chance(1, 4) {
-            let (at, process) = (self.now + self.pause(node, 0, 3), self.host(node).started);
-            self.queue.push(at, Event::Outage { node, process });
-        }
     }
 
     /// Returns the database of a cluster with the same application and other commands.

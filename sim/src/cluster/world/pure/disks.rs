@@ -112,10 +112,11 @@ impl<A: Application> World<A> {
     }
 
     /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
-    /// changed before the result arrives.
+    /// changed before the result arrives. That is a fault, which a healthy node on trial does not have.
     pub(super) fn tell_result_later(&mut self, node: u64, result: Input) {
+        let may_be_slow = !self.scenario.shape.is_on_trial_at(self.now / MILLISECOND);
         let stream = self.choices.stream(Draw::Plan, node);
-        let most = if stream.chance(1, 4) { 10_000 } else { 500 };
+        let most = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(most) * MILLISECOND;
         let process = self.host(node).started;
         self.queue.push(self.now + delay, Event::Input { node, process, input: result });

@@ -8,6 +8,7 @@ use crate::cluster::checkers::Rule;
 use crate::cluster::flight::replay;
 use crate::cluster::observe::recording::decode_flight;
 use crate::cluster::workload::app::Application;
+use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 use crate::reachable;
 
@@ -19,8 +20,10 @@ const PAUSES: u64 = 99;
 impl<A: Application> World<A> {
     /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
     pub(super) fn replay_flights(&mut self) {
-        // A new node is recorded only after the next recording has begun.
-        self.write_nodes_down();
+        // A new node is recorded only after the next recording has begun. An image lacks the exports, which is a fault.
+        if !self.scenario.shape.is_on_trial_at(self.now / MILLISECOND) {
+            self.write_nodes_down();
+        }
         let seed = self.seed;
         let payloads = if self.scenario.seed.is_multiple_of(4) { Payloads::Whole } else { Payloads::Hashed };
         for tape in self.take_tapes(|| Ring::new(RING_BYTES, payloads, Key::draw(&mut seed.stream("key", 0))))
@@ -29,6 +32,7 @@ impl<A: Application> World<A> {
             let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
             if played.as_ref().is_ok_and(|played| played.is_same()) {
                 reachable!(self.marks, FlightReplayed);
+                self.checkers.count(Rule::Replay);
             } else {
                 self.checkers.broken(Rule::Replay, format!("a flight does not replay: {played:?}"));
             }

@@ -54,6 +54,7 @@ impl<A: Application> World<A> {
             if after.0 > before.0 {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
+                self.checkers.count(Rule::Lies);
             } else if let Some(lie) = told.filter(|_| after == before) {
                 self.checkers.broken(
                     Rule::Lies,

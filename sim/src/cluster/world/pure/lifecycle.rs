@@ -1,7 +1,8 @@
 //! Starts and ends the processes of the pure world.
 
+use rivven_cluster::id::RequestId;
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Durable, Halt, StartError};
+use rivven_cluster::node::{Caller, Durable, Halt, Input, Request, StartError};
 use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 
 use super::addresses::{WILDCARD, address};
@@ -23,6 +24,9 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::trace::Record;
 use crate::reachable;
+
+/// ID of the request that sets the priority of a node. No client waits for its reply.
+const PRIORITY_REQUEST: RequestId = RequestId::new(1 << 58);
 
 impl<A: Application> World<A> {
     /// Returns the IDs of the nodes whose processes run.
@@ -155,8 +159,17 @@ impl<A: Application> World<A> {
             self.check_room(node, number);
         }
         self.hasten_scrub(node);
+        self.set_priority(node);
         self.drain(node);
         self.expose(node);
+    }
+
+    fn set_priority(&mut self, node: u64) {
+        let priority = self.scenario.shape.priority(self.identity(node));
+        if priority > 0 && !self.is_released(node) {
+            let request = Request::priority(priority);
+            self.feed(node, Input::Request { id: PRIORITY_REQUEST, from: Caller::Operator, request });
+        }
     }
 
     /// Dials the peers of a node that has started. The peers that want a connection to the node dial it again.

@@ -24,6 +24,7 @@
 
 mod addresses;
 mod ailments;
+mod aim;
 mod backups;
 mod claims;
 mod client_state;
@@ -51,6 +52,7 @@ mod process;
 mod program_runtime;
 mod programs;
 mod requests;
+mod strikes;
 mod versions;
 mod work;
 mod worker;
@@ -63,6 +65,7 @@ use rivven_cluster::knobs::Knobs;
 use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
+use self::aim::Aim;
 use self::client_state::Client;
 use self::event::Event;
 use self::host::Host;
@@ -71,7 +74,7 @@ use super::names::Names;
 use super::phases::Phases;
 use super::roster::Roster;
 use super::{Options, Report};
-use crate::cluster::checkers::Checkers;
+use crate::cluster::checkers::{Checkers, Exemption};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::releases::Release;
 use crate::cluster::scenario::Scenario;
@@ -130,6 +133,8 @@ pub struct World<A: Application> {
     links: BTreeMap<(u64, u64), Link>,
     /// Place in the plan of the ailment that is in effect.
     ailment: Option<usize>,
+    /// The aimed faults that wait for their steps.
+    aims: Vec<Aim>,
     /// Time of the last election.
     elected_at: u64,
     arrivals: Arrivals,
@@ -170,7 +175,10 @@ impl<A: Application> World<A> {
         let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
         let gossip_faults = NetworkFaults::new(seed.child("gossip weather", 0), shape.nodes, low..high);
         let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
-        let checkers = Checkers::of(&scenario, &app, options.ignored);
+        let mut checkers = Checkers::of(&scenario, &app, options.ignored);
+        if options.release.is_some() {
+            checkers.exempt(Exemption::SoundReleases);
+        }
         let network_faults = network_faults.without_copies_for_clients();
         let mut world = World {
             clients: Vec::new(),
@@ -182,6 +190,7 @@ impl<A: Application> World<A> {
             connected: BTreeSet::new(),
             links: BTreeMap::new(),
             ailment: None,
+            aims: Vec::new(),
             elected_at: 0,
             app,
             seed,
@@ -248,6 +257,7 @@ impl<A: Application> World<A> {
             connected: self.connected.clone(),
             links: self.links.clone(),
             ailment: self.ailment,
+            aims: self.aims.clone(),
             elected_at: self.elected_at,
             seed: self.seed,
             now: self.now,
@@ -351,6 +361,7 @@ impl<A: Application> World<A> {
         Report {
             effects: self.effects,
             marks: self.marks,
+            tally: self.checkers.tally().clone(),
             history: self.history,
             simulated: Duration::from_nanos(self.now),
             events: self.events,

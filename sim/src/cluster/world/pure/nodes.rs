@@ -12,6 +12,7 @@ use super::interface::Duty;
 use super::judge::concerns_partitions;
 use super::process::Process;
 use super::{World, place};
+use crate::cluster::checkers::Exemption;
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
@@ -105,7 +106,9 @@ impl<A: Application> World<A> {
         match duty {
             Duty::Output(output) => {
                 self.observe(node, &output);
-                self.act(node, output, undelivered);
+                if !self.strike_at_output(node, &output) {
+                    self.act(node, output, undelivered);
+                }
             }
             Duty::Job(job) if job.uses_copy() => self.finish_later(node, job.run()),
             Duty::Job(job) => self.tell_result_later(node, job.run()),
@@ -154,14 +157,11 @@ impl<A: Application> World<A> {
                 let is_unnamed =
                     || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
                 if self.host(node).is_impostor && is_unnamed() {
-                    self.checkers.forgive();
+                    self.checkers.forgive(Exemption::WrongProgramSnapshot);
                 }
                 self.save(node, &snapshot);
             }
-            Output::Send { to, message } => {
-                self.interrupt_transfer(node, &message);
-                undelivered.extend(self.send(node, &to, message));
-            }
+            Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
             Output::Reply { id, reply } => self.replies(node, id, reply),
             Output::Dial(name) => self.plan_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),

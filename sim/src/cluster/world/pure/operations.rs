@@ -11,7 +11,7 @@ use rivven_cluster::time::WallSeconds;
 use super::World;
 use super::event::Event;
 use super::gossip::WALL;
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::workload::app::Application;
@@ -80,6 +80,7 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let (wall, release) = (self.wall(), self.installed_release(*node));
                 if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
+                    self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
                 }
@@ -250,7 +251,7 @@ impl<A: Application> World<A> {
         self.roster.start(copy);
         self.cloned = Some(node);
         self.checkers.ignore(copy);
-        self.checkers.forgive();
+        self.checkers.forgive(Exemption::ClonedHost);
         self.start_soon(node);
         self.start_soon(copy);
     }

@@ -6,10 +6,10 @@ use rivven_cluster::raft::Role;
 use super::World;
 use super::event::Event;
 use crate::cluster::checkers::Rule;
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::HostCommand;
-use crate::cluster::world::phases::Phases;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
@@ -19,9 +19,6 @@ const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
 impl<A: Application> World<A> {
     pub(super) fn carry_out(&mut self, node: u64, order: HostCommand) {
         let id = self.roster.id(node);
-        if matches!(order, HostCommand::Stop | HostCommand::Wipe(true)) && self.is_calm() {
-            self.checkers.operator_stops(id, self.running().collect::<Vec<u64>>());
-        }
         match order {
             HostCommand::Stop => self.stop(node),
             HostCommand::Start => {
@@ -42,11 +39,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn is_calm(&self) -> bool {
-        Phases::is_calm(&self.scenario, self.now / MILLISECOND)
-    }
-
     fn stop(&mut self, node: u64) {
+        self.checkers.operator_stops(self.roster.id(node));
         self.roster.stop(node);
         let until = self.now + LEAVE_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.stage.has_stopped(node) };
@@ -58,7 +52,7 @@ impl<A: Application> World<A> {
 
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
     pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
-        let (now, is_calm) = (self.now, self.is_calm());
+        let (now, is_graceful) = (self.now, self.scenario.shape.trial == Some(Trial::Graceful));
         let Some(process) =
             self.hosts[super::place(node)].process.as_ref().filter(|process| process.leaves_by.is_some())
         else {
@@ -68,11 +62,9 @@ impl<A: Application> World<A> {
             return false;
         }
         let has_left = process.node().is_some_and(|machine| machine.has_left());
-        let led = process.standing().filter(|standing| is_calm && standing.role == Role::Leader);
-        // A transfer that has begun may take longer than the driver waits, and a slow disk may keep it from beginning.
-        let is_fast = self.scenario.shape.slow_write <= 100;
-        if led.is_some_and(|standing| has_left || (is_fast && !self.checkers.has_transferred(standing.term)))
-        {
+        let led = process.standing().filter(|standing| is_graceful && standing.role == Role::Leader);
+        // A transfer that has begun may take longer than the driver waits.
+        if led.is_some_and(|standing| has_left || !self.checkers.has_transferred(standing.term)) {
             self.checkers.broken(
                 Rule::Procedures,
                 format!("the node on host {node} has shut down without a successor"),

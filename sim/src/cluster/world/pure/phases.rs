@@ -9,7 +9,7 @@ use super::process::Process;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::app::Application;
-use crate::cluster::world::phases::{INTERVAL, Service};
+use crate::cluster::world::phases::INTERVAL;
 use crate::kit::runtime::MILLISECOND;
 
 /// One run in this many also searches for a linearization of each register.
@@ -22,10 +22,8 @@ impl<A: Application> World<A> {
         if now >= shape.work_until {
             return;
         }
-        let (planned, served) = (shape.quorum_until, self.clients.iter().map(Client::served).min());
-        let service =
-            Service { has_elected: self.elections > 0, since: served.unwrap_or(u64::MAX) / MILLISECOND };
-        self.phases.advance(shape, now, &service, &self.stage, &mut self.checkers);
+        let planned = shape.quorum_until;
+        self.phases.advance(shape, now, &self.history, &self.stage, &mut self.checkers);
         if shape.work_until == now {
             self.wake_clients();
             return self.check();

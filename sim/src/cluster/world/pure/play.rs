@@ -1,6 +1,7 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 
 use super::World;
+use super::aim::Aim;
 use super::event::Event;
 use super::process::Process;
 use crate::cluster::storage::block_device::Cut;
@@ -111,6 +112,7 @@ impl<A: Application> World<A> {
                 self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(by));
             }
             Fault::Ailment { node, what } => self.begin_ailment(place, *node, *what),
+            Fault::Strike { .. } => self.aims.push(Aim { place, passed: 0 }),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
             _ => self.begin_operation(place, &window.fault),
         }
@@ -174,6 +176,7 @@ impl<A: Application> World<A> {
                     self.start_within(*node, 50, 300);
                 }
             }
+            Fault::Strike { .. } => self.aims.retain(|aim| aim.place != place),
             Fault::Ailment { node, what } => self.end_ailment(*node, *what),
             _ => self.end_operation(place, window),
         }

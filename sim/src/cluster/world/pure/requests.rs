@@ -11,6 +11,7 @@ use super::event::{Attempt, Event};
 use super::links::LinkMessage;
 use super::{World, client_key};
 use crate::cluster::workload::app::Application;
+use crate::kit::faults::Transition;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
@@ -41,6 +42,9 @@ impl<A: Application> World<A> {
         let arrival = RETRANSMISSIONS
             .iter()
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
+        // A connection does not outlast a lasting fault of its host, and a paused process accepts no other.
+        let has_lasted = self.now >= self.scenario.shape.faults_until * MILLISECOND;
+        let arrival = arrival.filter(|_| !(path.1 > 0 && self.stays_paused(path.1)));
         let stall = self.stall(&carried);
         match (carried, arrival) {
             (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
@@ -51,7 +55,7 @@ impl<A: Application> World<A> {
                 self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
             }
             (LinkMessage::Request(attempt, _, by), None)
-                if !self.connected.contains(&(attempt.client, attempt.node)) =>
+                if has_lasted || !self.connected.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
                 self.queue.push(by.clamp(self.now, self.now + IDLE), Event::Answer { attempt, outcome });
@@ -61,6 +65,11 @@ impl<A: Application> World<A> {
             }
             (LinkMessage::Message(..), _) => unreachable!("messages between nodes are not sent again"),
         }
+    }
+
+    /// Returns whether a process is paused by a lasting fault.
+    pub(super) fn stays_paused(&mut self, node: u64) -> bool {
+        self.now >= self.scenario.shape.faults_until * MILLISECOND && self.host(node).is_paused
     }
 
     /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
@@ -109,6 +118,10 @@ impl<A: Application> World<A> {
         let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
         let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
         self.connected.insert((attempt.client, node));
+        if !self.aims.is_empty() && request.is_export() && self.strike(node, Transition::Backup, None) {
+            self.host(node).process.as_mut().and_then(|process| process.requests.remove(&id));
+            self.connection_breaks_soon(attempt);
+        }
         self.marks.observe_request(&request);
         self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.request_id()));
         if let Some(input) = announcement {

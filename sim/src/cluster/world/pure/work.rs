@@ -113,7 +113,7 @@ impl<A: Application> World<A> {
         self.complete_step(node);
     }
 
-    fn leads(&mut self, node: u64) -> bool {
+    pub(super) fn leads(&mut self, node: u64) -> bool {
         let host = self.host(node);
         let process = host.process.as_ref().filter(|_| host.waiting.is_none());
         process.is_some_and(|process| process.has_committed_in_its_term())

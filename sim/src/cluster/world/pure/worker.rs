@@ -21,17 +21,17 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// Lifetime of most sessions, and of the others.
-const SESSION_LIFETIMES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(1)];
+/// Lifetime of the sessions that some programs open during the faults.
+const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Longest time for which a program waits for an answer.
 const PATIENCE_MAX: Duration = Duration::from_secs(3);
 
 impl<M: Default> Worker<M> {
-    pub(super) fn new(number: u64, choices: Stream) -> Worker<M> {
+    pub(super) fn new(number: u64, choices: Stream, lifetime: Duration) -> Worker<M> {
         let ticket = Ticket { client: number, operation: 0 };
         let memory = M::default();
-        Worker { ticket, memory, choices, under_way: None, session: None, rests_until: 0, served: 0 }
+        Worker { ticket, memory, choices, under_way: None, session: None, rests_until: 0, lifetime }
     }
 }
 
@@ -65,8 +65,8 @@ impl<M> Worker<M> {
             Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
             Some(session) => ClientInput::Execute { id, session, command, until },
             None if self.ticket.client.is_multiple_of(2) => {
-                let lifetime =
-                    SESSION_LIFETIMES[usize::from(has_faults && self.ticket.client.is_multiple_of(4))];
+                let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
+                let lifetime = if is_brief { BRIEF_LIFETIME } else { self.lifetime };
                 ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
             }
             None => ClientInput::Ask { id, request: Request::Propose(Proposal::Command(command)), until },
@@ -100,7 +100,9 @@ impl<A: Application> World<A> {
         worker.ticket.operation += 1;
         // After the faults, each call must succeed. Before, some programs have little patience.
         let is_hasty = has_faults && worker.choices.chance(1, 8);
-        let patience = if is_hasty { worker.choices.between(5, 200) } else { self.scenario.shape.patience };
+        let usual =
+            if has_faults { self.scenario.shape.patience } else { self.scenario.shape.calm_patience() };
+        let patience = if is_hasty { worker.choices.between(5, 200) } else { usual };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.choices);
         self.history.call(worker.ticket, call.clone(), now);
         let cancels = has_faults && worker.choices.chance(1, 50);
@@ -176,9 +178,9 @@ impl<A: Application> World<A> {
         self.trace.record(now, &record);
         let (least, most) = self.scenario.shape.think;
         let (least, most) = if worker.is_reader() { (least / 4, most / 4 + 1) } else { (least, most) };
-        worker.rests_until = now + worker.choices.between(least * MILLISECOND, most * MILLISECOND);
+        let pace = self.scenario.shape.pace_at(now / MILLISECOND);
+        worker.rests_until = now + pace * worker.choices.between(least * MILLISECOND, most * MILLISECOND);
         if let Outcome::Done { .. } = outcome {
-            worker.served = self.history.find(ticket).map_or(now, |operation| operation.called);
             let shape = &self.scenario.shape;
             let phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
             if phase.contains(&now) && !self.network_faults.active().is_empty() {
@@ -186,5 +188,8 @@ impl<A: Application> World<A> {
             }
         }
         self.history.end(ticket, now, outcome);
+        if let Some(operation) = self.history.find(ticket) {
+            self.checkers.called(operation.into());
+        }
     }
 }

@@ -78,10 +78,15 @@ where
     tasks.spawn(Programs::of(&scenario, &app, &stage, &site).run());
     for number in 1..=shape.clients {
         let seed = seed.child("client", number);
-        let client = site.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let hasty = site.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let patient = site.client(
+            Caller::Client,
+            Duration::from_millis(shape.calm_patience()),
+            seed.child("patient", 0),
+        );
         let (app, history, trace, actor) =
             (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&site, seed));
-        tasks.spawn(Worker { number, app, client, history, trace, actor }.run(seed));
+        tasks.spawn(Worker { number, app, hasty, patient, history, trace, actor }.run(seed));
     }
     while let Some(ended) = tasks.join_next().await {
         ended?;

@@ -23,6 +23,7 @@ use super::shared::{Hardware, Shared};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::observe::recording::Recording;
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Recorded};
@@ -145,10 +146,16 @@ where
     let node = RaftNode::start_simulated(builder, parts, own_client, spawn, machine, probe).await;
     lock(&hardware.disk).database.settle();
     let mut node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
+    let priority = shared.shape.priority(lock(&shared.roster).id(host));
+    if priority > 0 {
+        // A node that has halted already says so below.
+        node.set_priority(priority).await.ok();
+    }
     let (stop, renewal) =
         (Arc::new(Notify::new()), shared.renewals.follow(holder, node.certificate_reloader().clone(), seed));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
-    let (watched, is_dropped) = (node.watched(), seed.stream("shutdown", 0).chance(1, 4));
+    let watched = node.watched();
+    let is_dropped = shared.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
     let ended = tokio::select! {
         biased;
         ended = node.stopped() => Some(ended),

@@ -7,6 +7,7 @@ use turmoil::Sim;
 
 use super::clock::WALL;
 use super::run::Run;
+use crate::cluster::checkers::Exemption;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
@@ -79,7 +80,7 @@ where
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
-                    return lock(&self.shared.checkers).forgive();
+                    return lock(&self.shared.checkers).forgive(Exemption::SurvivorLacksState);
                 }
                 let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
                 self.continue_alone(*node, window, held);

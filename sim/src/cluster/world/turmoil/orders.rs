@@ -8,7 +8,6 @@ use super::run::Run;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::HostCommand;
-use crate::cluster::world::phases::Phases;
 use crate::kit::faults::Fault;
 use crate::reachable;
 
@@ -65,14 +64,9 @@ where
     fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: HostCommand) {
         let roster = self.shared.roster.clone();
         let id = lock(&roster).id(host);
-        if matches!(order, HostCommand::Stop | HostCommand::Wipe(true))
-            && Phases::is_calm(&self.scenario, self.now)
-        {
-            let running = (1..=self.scenario.shape.nodes + 1).filter(|host| self.runs(*host));
-            lock(&self.shared.checkers).operator_stops(id, running.map(|host| lock(&roster).id(host)));
-        }
         match order {
             HostCommand::Stop => {
+                lock(&self.shared.checkers).operator_stops(id);
                 lock(&roster).stop(host);
                 if let Some(stop) = lock(&self.hardware(host).stop).upgrade() {
                     stop.notify_one();

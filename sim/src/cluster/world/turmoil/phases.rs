@@ -7,15 +7,7 @@ use turmoil::Sim;
 
 use super::run::Run;
 use crate::cluster::workload::app::Application;
-use crate::cluster::workload::history::{History, Outcome};
-use crate::cluster::world::phases::{INTERVAL, Service};
-
-/// Returns the time at which a client sent the last call that was answered, in milliseconds.
-fn served(history: &History, client: u64) -> u64 {
-    let mut own = history.operations().iter().rev().filter(|operation| operation.ticket.client == client);
-    own.find(|operation| matches!(operation.outcome, Outcome::Done { .. }))
-        .map_or(0, |operation| operation.called / 1_000_000)
-}
+use crate::cluster::world::phases::INTERVAL;
 
 impl<A> Run<A>
 where
@@ -30,11 +22,14 @@ where
         if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(INTERVAL) {
             return;
         }
-        let since = (1..=shape.clients).map(|client| served(&lock(&self.shared.history), client)).min();
-        let service =
-            Service { has_elected: lock(&self.shared.counts).0 > 0, since: since.unwrap_or(u64::MAX) };
         let planned = shape.quorum_until;
-        self.phases.advance(shape, self.now, &service, &self.shared.stage, &mut lock(&self.shared.checkers));
+        self.phases.advance(
+            shape,
+            self.now,
+            &lock(&self.shared.history),
+            &self.shared.stage,
+            &mut lock(&self.shared.checkers),
+        );
         if shape.quorum_until != planned {
             self.heal_minority(planned);
         }

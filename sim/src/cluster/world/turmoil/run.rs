@@ -433,6 +433,7 @@ where
         *report = Report {
             effects: lock(&lock(&self.shared.node_faults).effects).clone(),
             marks: lock(&self.shared.marks).clone(),
+            tally: checkers.tally().clone(),
             history: lock(&self.shared.history).clone(),
             simulated: Duration::from_millis(self.now),
             events: 0,

@@ -13,17 +13,16 @@ use super::clock::sim_nanos;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::workload::history::{History, Outcome};
-use crate::cluster::workload::stage::Actor;
+use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
 use crate::kit::trace::{Record, Trace};
-
-/// Lifetime of a session. Some of them expire while their clients wait for a leader.
-const SESSION_LIFETIME: Duration = Duration::from_secs(5);
 
 /// One client.
 pub(super) struct Worker<A> {
     pub(super) number: u64,
     pub(super) app: A,
-    pub(super) client: Client,
+    /// Its clients during the faults, and after them.
+    pub(super) hasty: Client,
+    pub(super) patient: Client,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) trace: Arc<Mutex<Trace>>,
     pub(super) actor: Actor,
@@ -35,14 +34,20 @@ impl<A: Application> Worker<A> {
         let mut choices = seed.stream("workload", self.number);
         let mut memory = A::Memory::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
-        let mut session = None;
+        let (mut session, mut was_calm) = (None, false);
+        let lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_over() {
+            let is_calm = self.actor.phase() > Phase::Faults;
+            if core::mem::replace(&mut was_calm, is_calm) != is_calm {
+                session = None;
+            }
+            let client = if is_calm { &self.patient } else { &self.hasty };
             ticket.operation += 1;
             let call = self.app.call(&mut memory, ticket, &mut choices);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
             let cancels = self.actor.fails_one_in(50);
             let patience = if cancels { choices.between(1, 300) } else { u64::from(u32::MAX) };
-            let called = carry_out(&self.client, ticket, &call, &mut session);
+            let called = carry_out(client, ticket, &call, &mut session, lifetime);
             let outcome = match (timeout(Duration::from_millis(patience), called).await, &call) {
                 (Ok(outcome), _) => outcome,
                 (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
@@ -53,7 +58,8 @@ impl<A: Application> Worker<A> {
             }
             self.conclude(ticket, outcome);
             let (least, most) = self.actor.shape().think;
-            tokio::time::sleep(Duration::from_millis(choices.between(least, most))).await;
+            let pace = self.actor.shape().pace_at(self.actor.millis_elapsed());
+            tokio::time::sleep(Duration::from_millis(pace * choices.between(least, most))).await;
             self.actor.rest(Traffic::Log).await;
         }
     }
@@ -66,7 +72,11 @@ impl<A: Application> Worker<A> {
         };
         let record = Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: told };
         lock(&self.trace).record(sim_nanos(), &record);
-        lock(&self.history).end(ticket, sim_nanos(), outcome);
+        let mut history = lock(&self.history);
+        history.end(ticket, sim_nanos(), outcome);
+        if let Some(operation) = history.find(ticket) {
+            self.actor.report(WorkloadEvent::Called(operation.into()));
+        }
     }
 }
 
@@ -76,6 +86,7 @@ async fn carry_out(
     ticket: Ticket,
     call: &Call,
     session: &mut Option<ClientSession>,
+    lifetime: Duration,
 ) -> Outcome {
     let command = match call {
         Call::Query(query) => {
@@ -87,7 +98,7 @@ async fn carry_out(
         Call::Command(command) => ticket.wrap(command),
     };
     let committed = if ticket.client.is_multiple_of(2) {
-        propose_once(client, command, session).await
+        propose_once(client, command, session, lifetime).await
     } else {
         client.propose(command).await
     };
@@ -102,11 +113,12 @@ async fn propose_once(
     client: &Client,
     command: Bytes,
     session: &mut Option<ClientSession>,
+    lifetime: Duration,
 ) -> Result<Committed, ClientError> {
     let open = match session.take() {
         Some(open) => open,
         // If the session was opened but the answer was lost, the command was still not executed.
-        None => match client.open_session(SESSION_LIFETIME).await {
+        None => match client.open_session(lifetime).await {
             Err(ClientError::Unknown(reason)) => return Err(ClientError::Unavailable(reason)),
             opened => opened?,
         },

@@ -1,0 +1,83 @@
+//! (Ours) Judges the calls of all programs, and the elections of a run that is on trial.
+
+use core::time::Duration;
+
+use rivven_cluster::partition::metadata::Partition;
+use rivven_cluster::primitives::to_u64;
+
+use super::liveness::{Liveness, judged, lacks_session};
+use super::service::{CallReport, Needs, Service};
+use super::{Checkers, Exemption, Rule, broken};
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::history::History;
+
+/// Most elections that a healthy quorum may hold while it is judged: a resignation, and the return of a preferred voter.
+const ELECTIONS_MAX: u64 = 3;
+
+impl Checkers {
+    /// Checks the outcome of a call that has just ended.
+    pub fn called(&mut self, report: CallReport) {
+        let began = Duration::from_nanos(report.began);
+        let Some((rule, times)) = &self.service.judged else { return };
+        let rule = *rule;
+        if !times.contains(&began) || !times.contains(&self.now) {
+            return;
+        }
+        let Some(failure) = report.failure else { return self.count(rule) };
+        let removed: Vec<u64> = self.removed().collect();
+        self.service.sick.extend(removed);
+        self.service.placed(self.copies.metadata(), self.now);
+        if let Some(exemption) = self.service.exemption(&report.needs, began) {
+            return self.exempt(exemption);
+        }
+        let Service { sick, stopped, .. } = &self.service;
+        let faulty: Vec<u64> = sick.iter().chain(stopped).copied().collect();
+        let mut what =
+            format!("from {began:?} to {:?}, with only the nodes {faulty:?} out, {failure}", self.now);
+        if let Needs::Topic(name) = &report.needs
+            && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
+        {
+            let describe =
+                |it: &Partition| format!("{:?} of {:?} led by {:?}", it.in_sync, it.replicas, it.leader);
+            let partitions: Vec<String> = topic.partitions.iter().map(describe).collect();
+            what += &format!("; topic {id} has {}", partitions.join(", ").replace("NodeId", ""));
+        }
+        self.broken(rule, what);
+    }
+
+    /// Checks that the leadership of a healthy quorum does not flap.
+    pub(super) fn judge_election(&mut self, node: u64) {
+        if self
+            .service
+            .judged
+            .as_ref()
+            .is_some_and(|(rule, times)| *rule == Rule::Availability && times.contains(&self.now))
+        {
+            self.service.elections += 1;
+            let what = format!("node {node} wins election {} of a healthy quorum", self.service.elections);
+            let verdict =
+                if self.service.elections > ELECTIONS_MAX { broken(Rule::Leadership, what) } else { Ok(()) };
+            self.judge(Rule::Leadership, verdict);
+        }
+    }
+
+    /// Records that the operator has finished all procedures.
+    pub fn operator_is_done(&mut self) {
+        self.service.stops(None, self.copies.metadata(), self.now);
+    }
+
+    /// Records that the cluster has not formed before its lasting faults, so that it has no quorum.
+    pub fn cannot_form(&mut self) {
+        self.service.judged = None;
+        self.exempt(Exemption::FounderMissing);
+    }
+
+    /// Checks the calls of the application's clients, in any run.
+    pub(super) fn judge_liveness(&mut self, shape: &Shape, history: &History) {
+        self.count_all(Rule::Liveness, to_u64(judged(shape, history).count()));
+        self.note(Liveness::judge(shape, history));
+        for _ in judged(shape, history).filter(|operation| lacks_session(operation)) {
+            self.exempt(Exemption::SessionsFull);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! (Ours) A node replies to each request exactly once.
+//!
+//! Clients time out and retry, which hides a lost reply. So a run ends with a phase without clients, in which nothing may be left.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::RequestId;
+use rivven_cluster::node::Request;
+use rivven_cluster::partition::replicas::io::PartitionRequest;
+
+use super::{Rule, Verdict, broken};
+
+/// First ID that a driver does not assign. Such inputs get no reply.
+const RESERVED: u64 = 1 << 63;
+
+/// The requests that each process has yet to answer, each with the time until which it has asked to wait.
+#[derive(Clone, Default)]
+pub struct Conservation {
+    open: BTreeMap<u64, BTreeMap<RequestId, Duration>>,
+}
+
+impl Conservation {
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
+        self.open.remove(&node);
+    }
+
+    /// Records a request to `node`.
+    pub fn asked(&mut self, node: u64, id: RequestId, request: &Request, now: Duration) {
+        let wait = if let Request::Ask { ask: PartitionRequest::Consume(consume), .. } = request {
+            consume.wait
+        } else {
+            Duration::ZERO
+        };
+        if id.value() < RESERVED {
+            self.open.entry(node).or_default().insert(id, now.saturating_add(wait));
+        }
+    }
+
+    /// Checks a reply of `node`.
+    pub fn replies(&mut self, node: u64, id: RequestId) -> Verdict {
+        match self.open.get_mut(&node).and_then(|open| open.remove(&id)) {
+            Some(_) => Ok(()),
+            None => {
+                broken(Rule::Conservation, format!("node {node} replies to request {id}, which is not open"))
+            }
+        }
+    }
+
+    /// Describes an overdue request to one of these nodes.
+    pub fn unanswered(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
+        nodes.iter().find_map(|node| {
+            let (id, at) = self.open.get(node)?.iter().find(|(_, due)| **due <= now)?;
+            Some(format!("node {node} has not replied to request {id} since {at:?}"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_has_exactly_one_reply() {
+        let (mut checker, id, nodes) = (Conservation::default(), RequestId::new(7), [1].into());
+        checker.asked(1, id, &Request::Status, Duration::ZERO);
+        assert!(checker.unanswered(&nodes, Duration::ZERO).is_some());
+        assert_eq!(checker.replies(1, id), Ok(()));
+        assert_eq!(checker.unanswered(&nodes, Duration::ZERO), None);
+        assert!(checker.replies(1, id).is_err());
+    }
+}

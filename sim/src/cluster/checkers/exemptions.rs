@@ -1,0 +1,178 @@
+//! (Ours) Everything that the simulator excuses or avoids, each with its reason.
+//!
+//! A checker that stops, a fault that is spared and an operator who waits all hide bugs. So none may exist without a variant
+//! here. Its ground is a sentence of the manual, which a test looks up, or work that is still open and will remove it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::conditions::Trial;
+use crate::kit::faults::FaultKind;
+
+/// Why the simulator may make an exemption.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Ground {
+    /// The promise ends there.
+    Manual {
+        /// The page of the manual.
+        page: &'static str,
+        /// What it says.
+        sentence: &'static str,
+    },
+    /// The promise holds, and is not checked until this work is done.
+    Open(&'static str),
+}
+
+impl fmt::Display for Ground {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Ground::Manual { page, .. } => write!(f, "see {page}.md"),
+            Ground::Open(work) => write!(f, "open: {work}"),
+        }
+    }
+}
+
+const IDENTITY: Ground = Ground::Open("cluster identity and disaster recovery");
+const RECORDS: Ground = Ground::Open("a replicated start, producer epochs and fair shares for records");
+const STATE_ON_DISK: Ground = Ground::Open("state on disk for SQL");
+const ACCESS: Ground = Ground::Open("rights and certificates that change");
+const ALL_CALLS: Ground = Ground::Open("one generator and one model for all calls");
+
+const fn manual(page: &'static str, sentence: &'static str) -> Ground {
+    Ground::Manual { page, sentence }
+}
+
+macro_rules! exemptions {
+    ($($name:ident $words:literal $ground:expr,)*) => {
+        /// A case that the simulator does not judge, or does not let arise.
+        #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+        #[non_exhaustive]
+        pub enum Exemption { $(#[doc = $words] $name,)* }
+
+        impl Exemption {
+            /// All exemptions.
+            pub const ALL: &[Exemption] = &[$(Exemption::$name,)*];
+
+            /// Returns why the simulator may make it.
+            pub fn ground(self) -> Ground {
+                match self { $(Exemption::$name => $ground,)* }
+            }
+        }
+
+        impl fmt::Display for Exemption {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(match self { $(Exemption::$name => $words,)* })
+            }
+        }
+    };
+}
+
+// The names are keys in the JSON of saved sweeps, so they never change.
+exemptions! {
+    RevertedDisk "a disk loses synced data unnoticed, and most rules end"
+        manual("limits", "The disk reverts to an older, consistent state, or loses the last batch within 20 ms of writing it."),
+    ClonedHost "two processes share an ID, and most rules end"
+        manual("membership", "Two processes with the same ID and certificate usually result from a cloned host."),
+    LostWrites "writes beyond the log of a survivor may be lost"
+        manual("backups", "Writes that are not in the backup are lost."),
+    SteadyClocks "clocks are steady under lease reads"
+        manual("limits", "Lease reads need clocks with bounded drift."),
+    WrongWallClock "a wall clock is wrong only briefly"
+        manual("limits", "Time-based retention needs correct wall clocks."),
+    OldFeatureLevel "nodes at an earlier feature level lack features"
+        manual("upgrading", "New features stay off until the cluster's *feature level* is raised"),
+    DeposedLeader "a node is ready by the word of a deposed leader"
+        manual("operating", "a leader failover does not make the other nodes unready"),
+    NoSpareReplica "an operator stops a node that a partition needs"
+        manual("operating", "add one, or accept the outage once `health` succeeds"),
+    FounderMissing "a cluster cannot form beside a lasting fault"
+        manual("consensus", "**All founding nodes must be running** until the cluster has formed"),
+    StrandedNewcomer "a joining node knows only lost nodes"
+        manual("operating", "list at least one running member in the new node's `raft.peers`"),
+    TooFewReplicas "a call fails whose topic lacks healthy replicas"
+        manual("partitions", "While the ISR has fewer than `min_in_sync` members, no record is committed."),
+    NotIdempotent "a producer without `acks=all` gets an unknown outcome"
+        manual("partitions", "With the other settings, it does not repeat a batch that may have been written, for example when the leader changes."),
+    TopicDeleted "a call fails whose topic is deleted"
+        manual("partitions", "Deleting a topic fails the calls that wait for it."),
+    AskedNodeIsDown "a call fails that asks a faulty or stopped node"
+        manual("operating", "no response within `--timeout`"),
+    SessionsFull "a client gets no session"
+        manual("consensus", "A full table rejects new sessions."),
+    RecordsMayBeLost "a partition is not judged after a possible loss" RECORDS,
+    AnyDeletion "a deletion is not judged, and waits until retries end" RECORDS,
+    MovesWait "one partition out of sync excuses all drains" RECORDS,
+    UnprovedRecords "an answer needs no proof while its partition cannot commit" RECORDS,
+    LoadYields "producers use an eighth of a slow link" RECORDS,
+    AfterRecovery "locks, time and linearizability are not judged after a recovery" IDENTITY,
+    LostNodesStayAway "lost nodes never return" IDENTITY,
+    SplitBrain "a split brain is judged briefly, by one rule" IDENTITY,
+    FounderWipedInCalm "a founder is wiped only while all members run" IDENTITY,
+    PreparedOperation "an operation gets all nodes, or a period without faults" IDENTITY,
+    MinorityDamaged "damage spares a majority, and the world undoes it in the last copy" IDENTITY,
+    DamagedNodeExcused "a node with a once damaged disk may diverge or halt" IDENTITY,
+    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end" IDENTITY,
+    SoundReleases "nodes of earlier releases meet no disk fault or maintenance" IDENTITY,
+    BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" IDENTITY,
+    SurvivorLacksState "a survivor without its state ends the run" STATE_ON_DISK,
+    UnboundedStorage "disks and memory have no bound" STATE_ON_DISK,
+    HoldersKeepRights "lock holders and producers keep their rights" ACCESS,
+    CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" ALL_CALLS,
+    UnevenClocks "timing is not judged after a clock has jumped or drifted" ALL_CALLS,
+    LargeRun "records are not judged among thousands of partitions" ALL_CALLS,
+    IncompleteLog "locks and keys are not judged after an unseen entry or an eviction" ALL_CALLS,
+    EndsWhenServed "a run that is not on trial ends after two seconds of service" ALL_CALLS,
+    PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" ALL_CALLS,
+}
+
+impl Exemption {
+    /// Returns the exemptions that follow from the plan of a run.
+    pub(super) fn of_plan(scenario: &Scenario) -> impl Iterator<Item = Exemption> {
+        use FaultKind::{Decay, FounderDamaged, FounderEmptied, Recovery, Restore, WallClock, WrongFounder};
+        let shape = &scenario.shape;
+        let has =
+            |is_it: fn(FaultKind) -> bool| scenario.faults.iter().any(|window| is_it(window.fault.kind()));
+        let is_prepared = |kind: FaultKind| {
+            kind.is_procedure() || kind == WrongFounder || (Recovery..=FaultKind::Divergence).contains(&kind)
+        };
+        let has_records = shape.beat_interval > 0;
+        let all = [
+            (Exemption::SteadyClocks, shape.lease_reads),
+            (Exemption::WrongWallClock, has(|kind| kind == WallClock)),
+            (Exemption::OldFeatureLevel, shape.upgrade_at > 0),
+            (Exemption::LostNodesStayAway, has(|kind| matches!(kind, Recovery | Restore))),
+            (Exemption::FounderWipedInCalm, has(|kind| matches!(kind, FounderEmptied | FounderDamaged))),
+            (Exemption::PreparedOperation, has(is_prepared) && shape.trial != Some(Trial::Graceful)),
+            (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
+            (Exemption::UnboundedStorage, true),
+            (Exemption::HoldersKeepRights, shape.restricts),
+            (Exemption::LoadYields, has_records && shape.link_kbits > 0),
+            (Exemption::CarefulClients, true),
+            (Exemption::UnevenClocks, !scenario.has_even_clocks()),
+            (Exemption::LargeRun, shape.is_crowded()),
+            (Exemption::EndsWhenServed, shape.ends_early && shape.trial.is_none()),
+            (Exemption::PlacementLeftAlone, has_records && has(FaultKind::is_procedure)),
+        ];
+        all.into_iter().filter(|(_, applies)| *applies).map(|(exemption, _)| exemption)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the manual is read")]
+    fn manual_has_each_sentence() {
+        for exemption in Exemption::ALL {
+            let Ground::Manual { page, sentence } = exemption.ground() else { continue };
+            let path = format!("{}/../src/guide/{page}.md", env!("CARGO_MANIFEST_DIR"));
+            let text =
+                std::fs::read_to_string(path).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(text.contains(sentence), "{page}.md does not say: {sentence}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! (Ours, operating) What `health` says of a cluster is true: that it is healthy, and that a node can be stopped.
+//!
+//! The answer is put together from many requests, so it is compared with what was true throughout the call. A cluster that has
+//! recovered must also say so.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+use rivven_cluster::raft::Membership;
+
+use super::readiness::VALID;
+use super::{Rule, Verdict, broken};
+
+/// Remembers when each node was last seen at work, and the last answer.
+#[derive(Clone, Default)]
+pub struct Health {
+    stepped: BTreeMap<u64, Duration>,
+    /// Time at which each node last led, or received a message of Raft.
+    in_touch: BTreeMap<u64, Duration>,
+    /// Times of the last committed change of the metadata, and of the members.
+    pub(super) placed: Duration,
+    pub(super) members_changed: Duration,
+    /// The last answer, and the time at which its call began.
+    pub(super) last: Option<(Duration, ClusterHealth)>,
+}
+
+impl Health {
+    /// Records that the process of a node has taken a step.
+    pub fn stepped(&mut self, node: u64, now: Duration) {
+        self.stepped.insert(node, now);
+    }
+
+    /// Records that a node takes part in consensus.
+    pub fn is_in_touch(&mut self, node: u64, now: Duration) {
+        self.in_touch.insert(node, now);
+    }
+
+    /// Returns the members that may rightly count as ready in a call that began at this time.
+    pub(super) fn working(&self, members: &Membership, began: Duration) -> BTreeSet<NodeId> {
+        let works = |node: &NodeId| {
+            self.stepped.get(&node.value()).is_some_and(|at| *at >= began)
+                && self.in_touch.get(&node.value()).is_some_and(|at| *at + VALID >= began)
+        };
+        members.members().filter(works).collect()
+    }
+}
+
+/// Checks an answer. `metadata` is given if it was the same throughout the call.
+pub(super) fn judge(
+    health: &ClusterHealth,
+    working: &BTreeSet<NodeId>,
+    members: &Membership,
+    metadata: Option<&Metadata>,
+) -> Verdict {
+    let missing =
+        members.members().find(|node| !working.contains(node)).map(|node| format!("node {node} is out"));
+    if let Some(why) = missing.or_else(|| lacking(metadata?)).filter(|_| health.is_healthy()) {
+        return broken(Rule::Health, format!("the cluster is healthy, although {why}"));
+    }
+    for MemberHealth { node, .. } in health.members.iter().filter(|member| member.stop_obstacle.is_none()) {
+        if let Some(why) = stop_obstacle(*node, working, members, metadata) {
+            return broken(Rule::Health, format!("node {node} can be stopped, although {why}"));
+        }
+    }
+    Ok(())
+}
+
+/// Describes a partition that lacks a leader or a complete copy.
+pub(super) fn lacking(metadata: &Metadata) -> Option<String> {
+    let (id, record) = metadata.all_partitions().find(|(id, record)| {
+        let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
+        record.leader.is_none() || record.in_sync.len() < wanted.max(record.replicas.len())
+    })?;
+    Some(format!("{id} lacks a copy: {record:?}"))
+}
+
+/// Describes why the cluster cannot spare a node.
+fn stop_obstacle(
+    node: NodeId,
+    working: &BTreeSet<NodeId>,
+    members: &Membership,
+    metadata: Option<&Metadata>,
+) -> Option<String> {
+    let others: BTreeSet<NodeId> = working.iter().copied().filter(|other| *other != node).collect();
+    if !members.is_quorum(&others) {
+        return Some(format!("{others:?} are no quorum of {members:?}"));
+    }
+    let metadata = metadata?;
+    metadata.partitions_of(node).find_map(|id| {
+        let (record, topic) = (metadata.partition(id)?, metadata.topic(id.topic)?);
+        let left = record.in_sync.iter().filter(|other| others.contains(other)).count();
+        (left < record.min_in_sync(topic.spec.min_in_sync))
+            .then(|| format!("too few other replicas are in sync for {id}: {record:?}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_the_quorum_needs_cannot_be_stopped() {
+        let all = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
+        let can_stop = |working: &[NodeId]| {
+            stop_obstacle(all[0], &working.iter().copied().collect(), &Membership::of_voters(all), None)
+                .is_none()
+        };
+        assert_eq!([can_stop(&all), can_stop(&all[..2])], [true, false]);
+    }
+}

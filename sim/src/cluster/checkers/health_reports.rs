@@ -1,0 +1,61 @@
+//! (Ours, operating) Passes the answers of `health` to their checker, and demands a good one at the end.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::NotReady;
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+
+use super::health::{judge, lacking};
+use super::readiness::VALID;
+use super::{Checkers, Rule};
+
+impl Checkers {
+    /// Checks an answer of `cluster_health` whose call began at this time, in nanoseconds.
+    pub fn reports_health(&mut self, began: u64, health: ClusterHealth) {
+        let (began, members) = (Duration::from_nanos(began), self.committed.members());
+        let has_members = health.members.iter().map(|member| member.node).eq(members.members());
+        // A node learns of a change as late as it can stay ready without a leader.
+        let is_known = self.health.members_changed + VALID < began;
+        if is_known || (has_members && self.health.members_changed < began) {
+            let metadata = self.copies.metadata().filter(|_| self.health.placed < began);
+            let verdict = judge(&health, &self.health.working(members, began), members, metadata);
+            self.judge(Rule::Health, verdict);
+        }
+        self.health.last = Some((began, health));
+    }
+
+    /// Describes what the cluster has reported since this time, unless it is that the nodes in `present` have recovered.
+    pub fn complaint(&self, since: Duration, present: &BTreeSet<u64>) -> Option<String> {
+        let Some((_, health)) = self.health.last.as_ref().filter(|(began, _)| *began >= since) else {
+            return Some("`health` has not answered".to_owned());
+        };
+        if health.leader.is_none() {
+            return Some("`health` finds no leader".to_owned());
+        }
+        let is_present = |node: NodeId| present.contains(&node.value());
+        let is_complete = self.committed.members().members().all(is_present)
+            && self.copies.metadata().is_some_and(|metadata| lacking(metadata).is_none());
+        // The replicas of a removed node may still have to wait for their move.
+        let has_replicas = |former: &NodeId| {
+            self.copies.metadata().is_some_and(|metadata| metadata.partitions_of(*former).next().is_some())
+        };
+        let formers = self.removed().filter_map(NodeId::new).filter(has_replicas);
+        let true_reasons: Vec<String> =
+            formers.map(|former| NotReady::TakingOver(former).to_string()).collect();
+        let complains = |member: &MemberHealth| {
+            let problem = member.problems.first().filter(|_| is_complete).map(ToString::to_string);
+            let what = member
+                .not_ready
+                .clone()
+                .filter(|why| !true_reasons.contains(why))
+                .or(problem)
+                .filter(|_| is_present(member.node))?;
+            Some(format!("`health` says of node {}: {what}", member.node))
+        };
+        let is_lacking = is_complete && health.leaderless + health.under_replicated > 0;
+        let replicas = is_lacking.then(|| "`health` misses replicas".to_owned());
+        health.members.iter().find_map(complains).or(replicas)
+    }
+}

@@ -1,0 +1,42 @@
+//! Plans the faults that wait for a step of a [`Transition`]. A fault at a random time rarely meets one.
+
+use rivven_cluster::rng::Stream;
+
+use super::operations::Plan;
+use crate::cluster::scenario::shape::Shape;
+use crate::kit::faults::{Fault, FaultKind, Transition, Victim, Window};
+use crate::kit::runtime::choice::pick;
+
+/// ID of the first of these faults.
+const FIRST_ID: u64 = 5000;
+/// Time before which nothing strikes, in milliseconds.
+const QUIET_START: u64 = 1500;
+
+/// Aims some faults at the transitions that the run can have. They also strike while an operator follows a procedure.
+pub(super) fn add_strikes(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let has = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
+    let joins = shape.newcomers > 0 || has(FaultKind::ScaleUp) || has(FaultKind::VolumeReplacement);
+    let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
+    let possible = [
+        (Transition::Snapshot, shape.snapshot_entries <= 300),
+        (Transition::Transfer, joins || shape.snapshot_entries <= 300),
+        (Transition::Join, joins),
+        (Transition::Backup, shape.backs_up),
+        (Transition::Repair, has(FaultKind::Decay)),
+        (Transition::Upgrade, shape.upgrade_at > 0),
+        (Transition::HandOver, has_procedure || has(FaultKind::HandOver)),
+        (Transition::Fetch, shape.on_disk.is_some()),
+    ];
+    let ends = if has_procedure { shape.quorum_until } else { shape.faults_until - 1 };
+    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    for (transition, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
+        // A fetch is rare, and has to continue after each interruption.
+        for _ in 0..plan.stream.below(if transition == Transition::Fetch { 12 } else { 3 }) {
+            let steps = *pick(plan.stream, &[1, 4, 16]);
+            let step = plan.stream.below(steps);
+            let victim = *pick(plan.stream, &[Victim::Node, Victim::Peer, Victim::Leader, Victim::Message]);
+            let begins = plan.stream.between(QUIET_START, plan.shape.faults_until / 2);
+            plan.add(begins, ends, Fault::Strike { transition, step, victim });
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Plans the runs that put availability on [trial](Trial), and those in which a cluster is idle.
+
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::rng::{Seed, Stream};
+
+use super::draw::{budget, damaged_nodes, voters_taken};
+use super::operations::Plan;
+use super::strikes::add_strikes;
+use crate::cluster::scenario::WorldKind;
+use crate::cluster::scenario::conditions::{Program, Rest, Traffic, Trial};
+use crate::cluster::scenario::kind::Kind;
+use crate::cluster::scenario::shape::{SLOW_LOOKUP, Shape, Store};
+use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
+use crate::kit::runtime::choice::{below, pick};
+
+/// ID of the first of these faults.
+const FIRST_ID: u64 = 4000;
+/// Times after the bursts at which the lasting faults begin, and by which they have taken effect, in milliseconds.
+const ONSET: u64 = 2000;
+const IN_EFFECT: u64 = 6000;
+/// Time for which the healthy quorum is judged, in milliseconds. It exceeds the 30 s of a node's longest timers.
+const JUDGED: u64 = 32_000;
+/// Time by which a cluster without faults has formed, in milliseconds.
+const FORMED: u64 = 4000;
+/// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
+const IDLE: u64 = 17_000;
+
+/// Completes the plan of a run of this kind, after all its other faults.
+pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let needs_calm = faults.iter().any(|window| {
+        use FaultKind::{Ailment, Divergence, WrongFounder};
+        matches!(window.fault.kind(), Ailment | Divergence | WrongFounder)
+    });
+    let is_aimed = !matches!(kind, Kind::Graceful | Kind::Operation | Kind::Large) && !needs_calm;
+    if is_aimed && world == WorldKind::Pure {
+        add_strikes(&mut root.stream("strikes", 0), shape, faults);
+    }
+    let stream = &mut root.stream("trial", 0);
+    if kind == Kind::Lasting {
+        add_lasting(stream, world, shape, faults);
+    } else if kind == Kind::Graceful {
+        add_graceful(stream, shape, faults);
+    } else if kind == Kind::Short && stream.chance(1, 8) {
+        add_idleness(stream, shape, faults);
+    }
+}
+
+/// Lets faults of a minority last while the other nodes must serve.
+fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    plan.need_founders(3);
+    plan.put_on_trial(Trial::Lasting);
+    let spare = |plan: &Plan<'_>| {
+        budget(plan.shape, voters_taken(plan.faults)).saturating_sub(damaged_nodes(plan.faults.iter()).len())
+    };
+    if spare(&plan) == 0 {
+        plan.need_all_nodes();
+    }
+    let damaged = damaged_nodes(plan.faults.iter());
+    let mut healthy: Vec<u64> = (1..=plan.shape.nodes).filter(|node| !damaged.contains(node)).collect();
+    let begins = plan.shape.faults_until + ONSET;
+    plan.shape.extend_faults(IN_EFFECT);
+    plan.shape.extend_quorum(plan.shape.service_bound() + JUDGED);
+    plan.shape.pace = *pick(plan.stream, &[1, 4, 4, 4, 4, 4]);
+    // The diagnosis of an ailment is judged without other faults.
+    if world == WorldKind::Pure && damaged.is_empty() && plan.stream.chance(1, 5) {
+        let node = *pick(plan.stream, &healthy);
+        return plan.lasting_ailment(node, begins);
+    }
+    let most = to_u64(spare(&plan));
+    for _ in 0..plan.stream.between(1, most + 1) {
+        let node = healthy.remove(below(plan.stream, healthy.len()));
+        plan.sicken(world, node, begins);
+    }
+}
+
+/// Replaces the faults by a graceful procedure and some transfers of the leadership.
+fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+    use FaultKind::{RollingRestart, RollingUpgrade, ScaleDown, ScaleUp};
+    faults.clear();
+    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    let kind = *pick(plan.stream, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
+    plan.put_on_trial(Trial::Graceful);
+    let shape = &mut *plan.shape;
+    let formed = FORMED + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
+    shape.end_faults_at(formed);
+    shape.rest = None;
+    // The scenario itself upgrades a node by killing it, and a first restriction ends the leases of its client.
+    shape.upgrade_at = 0;
+    shape.restricts = false;
+    if kind != RollingUpgrade && shape.program != Program::Map {
+        shape.program = Program::Ledger;
+    }
+    plan.maintain(kind);
+    for _ in 0..plan.stream.below(3) {
+        let (node, begins) = (plan.stream.between(1, plan.shape.nodes + 1), formed + plan.stream.below(3000));
+        plan.add(begins, begins + 500, Fault::HandOver { node });
+    }
+}
+
+/// Keeps all commands away while a long session is open, and then restarts all nodes.
+fn add_idleness(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    let from = plan.shape.faults_until;
+    plan.shape.extend_faults(IDLE + 1000);
+    plan.shape.rest = Some(Rest { traffic: Traffic::Log, from, until: plan.shape.faults_until });
+    plan.shape.has_long_session = true;
+    plan.shape.knobs.remove(&Knob::Sessions);
+    for node in 1..=plan.shape.nodes {
+        let down = plan.stream.between(50, 900);
+        plan.add(from + IDLE, from + IDLE + down, Fault::Restart { node });
+    }
+}
+
+impl Plan<'_> {
+    /// Gives the nodes timeouts that suit their hosts, so that one without a fault is healthy.
+    fn put_on_trial(&mut self, trial: Trial) {
+        let shape = &mut *self.shape;
+        shape.trial = Some(trial);
+        shape.election_min += 200;
+        shape.election_max += 300;
+        shape.heartbeat += 35;
+        shape.slow_write = shape.slow_write.min(if shape.slow_write_in < 20 { 100 } else { 400 });
+        shape.knobs.remove(&Knob::Sessions);
+    }
+
+    /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
+    fn sicken(&mut self, world: WorldKind, node: u64, begins: u64) {
+        let other = (node + self.stream.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
+        let fault = match self.stream.below(if world == WorldKind::Pure { 14 } else { 8 }) {
+            0 => Fault::Isolation { node },
+            1 => Fault::Partition { island: vec![node] },
+            2 => Fault::OneWay { from: node, to: other },
+            3 => Fault::Pause { node },
+            4 => Fault::Restart { node },
+            5 => Fault::FullDisk { node },
+            6 | 7 => Fault::SlowSync { node, most: *pick(self.stream, &[300, 1500, 8000]) },
+            8..11 => self.full_disk(node),
+            _ => self.slow_machine(node, begins),
+        };
+        self.add(begins, self.shape.quorum_until, fault);
+        self.aim_at_leader(node, begins);
+    }
+
+    fn aim_at_leader(&mut self, node: u64, begins: u64) {
+        for at in [begins - 1000, self.shape.faults_until - 1000] {
+            if self.stream.chance(2, 3) {
+                self.add(at, at + 900, Fault::HandOver { node });
+            }
+        }
+    }
+
+    fn full_disk(&mut self, node: u64) -> Fault {
+        self.need_partitions();
+        self.shape.store = Store::Segments;
+        self.shape.record_limits = None;
+        self.shape.record_bytes_max = 3000;
+        Fault::DiskFills { node }
+    }
+
+    /// Slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
+    fn slow_machine(&mut self, node: u64, begins: u64) -> Fault {
+        self.shape.offloads = true;
+        if self.stream.chance(2, 3) {
+            self.shape.snapshot_entries = 100_000;
+            self.shape.snapshot_bytes = 0;
+            self.add(begins, begins + 300, Fault::Restart { node });
+        }
+        let (command, query) = (*pick(self.stream, &[30, 200, 700]), *pick(self.stream, &[1, 100, 3500]));
+        Fault::SlowMachine { node, command, query }
+    }
+
+    fn lasting_ailment(&mut self, node: u64, begins: u64) {
+        let lasting = Ailment::ALL.into_iter().filter(|what| *what != Ailment::SlowDisks);
+        let what = *pick(self.stream, &lasting.collect::<Vec<_>>());
+        self.shape.upgrade_at = 0;
+        self.shape.downgrade_at = 0;
+        if what == Ailment::ClosedGossipPort {
+            self.shape.gossip_period = 200;
+        }
+        self.add(begins, self.shape.quorum_until, Fault::Ailment { node, what });
+        self.aim_at_leader(node, begins);
+    }
+
+    /// Slows all disks down after the other faults, for long enough that the nodes diagnose it. No quorum is healthy meanwhile.
+    pub(super) fn slow_disks(&mut self, node: u64) {
+        self.shape.upgrade_at = 0;
+        self.shape.rest = None;
+        let (begins, lasts) =
+            (self.shape.faults_until + ONSET, 20 * (self.shape.election_max + self.shape.election_min));
+        self.shape.extend_faults(ONSET + lasts);
+        self.add(begins, begins + lasts - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
+    }
+}

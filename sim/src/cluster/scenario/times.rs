@@ -1,0 +1,76 @@
+//! The phases of a run, and the timeouts of its clients. Times are in milliseconds.
+
+use core::time::Duration;
+
+use super::conditions::Trial;
+use super::shape::{SLOW_LOOKUP, Shape};
+
+/// Timeout of a `RaftNode`'s client.
+const PRODUCTION_TIMEOUT: u64 = 10_000;
+/// Timeout of a program that is not on trial. It is short, so that many calls end with an unknown outcome.
+const HASTY_TIMEOUT: u64 = 1500;
+
+impl Shape {
+    /// Moves the end of the faults, and with it the later phases.
+    pub(crate) fn end_faults_at(&mut self, until: u64) {
+        let before = core::mem::replace(&mut self.faults_until, until);
+        for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
+            *time = *time - before + until;
+        }
+    }
+
+    /// Lengthens the phase with faults.
+    pub(crate) fn extend_faults(&mut self, by: u64) {
+        self.end_faults_at(self.faults_until + by);
+    }
+
+    /// Lengthens the phase in which faults last, or an operator is at work.
+    pub(crate) fn extend_quorum(&mut self, by: u64) {
+        for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
+            *time += by;
+        }
+    }
+
+    /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
+    pub fn service_bound(&self) -> u64 {
+        // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
+        // its full patience for an answer that never comes, and then once more to find the leader.
+        let names = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
+        2000 + 6 * self.election_max + 2 * self.patience + names
+    }
+
+    /// Returns whether the nodes without a planned fault must be healthy at this time.
+    pub(crate) fn is_on_trial_at(&self, now: u64) -> bool {
+        self.trial.is_some_and(|trial| trial == Trial::Graceful || now >= self.faults_until)
+    }
+
+    /// Returns the timeout of a program's calls.
+    pub(crate) fn timeout(&self) -> u64 {
+        if self.trial.is_some() { PRODUCTION_TIMEOUT } else { HASTY_TIMEOUT }
+    }
+
+    /// Returns the timeout of the application's clients after the faults.
+    ///
+    /// A call needs more than their usual patience if it has to get past a faulty node, or to queue for a leader with a tiny limit.
+    pub(crate) fn calm_patience(&self) -> u64 {
+        let queues = self.proposals_max < self.clients + 3 * self.coordinators + 2 * self.group_members;
+        if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }
+    }
+
+    /// Returns the lifetime of the sessions of the application's clients. Without a trial, some expire while they wait for a leader.
+    pub(crate) fn session_lifetime(&self) -> Duration {
+        Duration::from_secs(if self.trial.is_some() { 60 } else { 5 })
+    }
+
+    /// Returns the time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
+    pub(crate) fn retries_within(&self) -> Duration {
+        Duration::from_millis(self.timeout() * 3 / 2 + 1750)
+    }
+
+    /// Returns the factor by which a client lengthens a pause that begins at this time.
+    pub(crate) fn pace_at(&self, now: u64) -> u64 {
+        let lasts =
+            self.trial == Some(Trial::Lasting) && (self.faults_until..self.quorum_until).contains(&now);
+        if lasts { self.pace.max(1) } else { 1 }
+    }
+}

@@ -1,0 +1,155 @@
+//! Passes the outcome of each call of a program to the checkers, which decide whether it may fail.
+
+use core::fmt::Display;
+use core::panic::Location;
+use std::sync::atomic::Ordering;
+
+use rivven_cluster::Client;
+use rivven_cluster::client::{ClientError, ConsumeFailure, GroupFailure, PartitionError, ProduceFailure};
+use rivven_cluster::node::{Caller, Rejection};
+use rivven_cluster::partition::replicas::io::PartitionRequestError;
+use rivven_cluster::quic::{OnlineBackupError, TokenError};
+
+use super::stage::{Actor, WorkloadEvent};
+use crate::cluster::checkers::{CallReport, Needs};
+
+/// An error of the library's client.
+pub(super) trait CallError: Display {
+    /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
+    fn is_outage(&self) -> bool;
+}
+
+impl Actor {
+    /// Lets the program crash: nothing that it still wants to send reaches a node.
+    pub(super) fn crash(&self, client: &Client) {
+        self.has_crashed.store(true, Ordering::Relaxed);
+        client.close();
+    }
+
+    /// Starts the program, perhaps after a crash, and returns its new client.
+    pub(super) fn start(&self) -> Client {
+        self.has_crashed.store(false, Ordering::Relaxed);
+        self.open(Caller::Client)
+    }
+
+    /// Makes a call that any quorum must serve.
+    #[track_caller]
+    pub(super) fn call<T, E: CallError>(
+        &self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        self.call_with(Needs::Quorum, call)
+    }
+
+    /// Makes a call that needs more than a quorum.
+    #[track_caller]
+    pub(super) fn call_with<T, E: CallError>(
+        &self,
+        needs: Needs,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let place = Location::caller();
+        async move {
+            let began = self.moment().now;
+            let result = call.await;
+            let outage = result.as_ref().err().filter(|error| error.is_outage());
+            let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));
+            if !self.has_crashed.load(Ordering::Relaxed) {
+                self.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+            }
+            result
+        }
+    }
+
+    /// Makes a call whose answer the program does not need. The checkers find its effect in the log.
+    #[track_caller]
+    pub(super) fn demand<T, E: CallError>(
+        &self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = ()> {
+        self.demand_with(Needs::Quorum, call)
+    }
+
+    /// Makes such a call that needs more than a quorum.
+    #[track_caller]
+    pub(super) fn demand_with<T, E: CallError>(
+        &self,
+        needs: Needs,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = ()> {
+        let call = self.call_with(needs, call);
+        async { drop(call.await) }
+    }
+}
+
+impl CallError for ClientError {
+    fn is_outage(&self) -> bool {
+        use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
+        matches!(
+            self,
+            ClientError::Unknown(_)
+                | ClientError::Unavailable(_)
+                | ClientError::Rejected(
+                    Busy | DiskFull | Halted | HandingOver | NotFormed | NotLeader { .. } | Unconfirmed
+                )
+        )
+    }
+}
+
+impl CallError for PartitionError {
+    fn is_outage(&self) -> bool {
+        matches!(self, PartitionError::Leaderless(_))
+            || matches!(self, PartitionError::Client(error) if error.is_outage())
+    }
+}
+
+impl CallError for PartitionRequestError {
+    fn is_outage(&self) -> bool {
+        !matches!(self, PartitionRequestError::OutOfRange { .. } | PartitionRequestError::PartitionUnknown(_))
+    }
+}
+
+impl CallError for ProduceFailure {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are timeouts")]
+    fn is_outage(&self) -> bool {
+        match self {
+            ProduceFailure::Partition(error) => error.is_outage(),
+            ProduceFailure::Refused(error) => error.is_outage(),
+            _ => true,
+        }
+    }
+}
+
+impl CallError for ConsumeFailure {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others describe the records")]
+    fn is_outage(&self) -> bool {
+        match self {
+            ConsumeFailure::Partition(error) => error.is_outage(),
+            ConsumeFailure::Refused(error) => error.is_outage(),
+            other => matches!(other, ConsumeFailure::TooLate(_)),
+        }
+    }
+}
+
+impl CallError for GroupFailure {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are the member's own doing")]
+    fn is_outage(&self) -> bool {
+        match self {
+            GroupFailure::Client(error) => error.is_outage(),
+            GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => failure.is_outage(),
+            _ => false,
+        }
+    }
+}
+
+impl CallError for OnlineBackupError {
+    fn is_outage(&self) -> bool {
+        !matches!(self, OnlineBackupError::Client(error) if !error.is_outage())
+    }
+}
+
+impl CallError for TokenError {
+    fn is_outage(&self) -> bool {
+        matches!(self, TokenError::Client(error) if error.is_outage())
+    }
+}

@@ -1,0 +1,91 @@
+//! Recognizes the steps of each [`Transition`] in the pure world, and strikes at the one that the plan names.
+
+use rivven_cluster::node::{Event as NodeEvent, Message, Output, Peer, SnapshotMessage};
+use rivven_cluster::partition::metadata::Delta;
+use rivven_cluster::raft::Body;
+
+use super::World;
+use super::event::Event;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
+
+/// Returns the transition of which an output is a step.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others are ordinary work")]
+fn transition_of(output: &Output) -> Option<Transition> {
+    match output {
+        Output::BuildSnapshot | Output::SaveSnapshot(_) => Some(Transition::Snapshot),
+        Output::Write(batch) if batch.compact.is_some() => Some(Transition::Snapshot),
+        Output::Write(batch) if batch.snapshot.is_some() => Some(Transition::Transfer),
+        Output::Send { message, .. } => match message {
+            Message::Announce { .. } | Message::Notice { .. } => Some(Transition::Join),
+            Message::Raft(message) if message.body == Body::TimeoutNow => Some(Transition::HandOver),
+            // The messages about a state on disk are at index 0, and have their kind as the length.
+            Message::Transfer(SnapshotMessage::Part { parcel, .. }) if parcel.at.index.value() == 0 => {
+                (parcel.length == 1).then_some(Transition::Fetch)
+            }
+            Message::Transfer(_) => Some(Transition::Transfer),
+            _ => None,
+        },
+        Output::Event(NodeEvent::TakenIn | NodeEvent::Membership(_)) => Some(Transition::Join),
+        Output::Event(NodeEvent::RecordsUnreadable { .. } | NodeEvent::RecordsRepaired { .. }) => {
+            Some(Transition::Repair)
+        }
+        Output::Event(NodeEvent::Metadata { deltas, .. }) if deltas.contains(&Delta::FeatureLevel) => {
+            Some(Transition::Upgrade)
+        }
+        _ => None,
+    }
+}
+
+impl<A: Application> World<A> {
+    /// Strikes if an output of a host is the awaited step. Returns whether the output is lost.
+    pub(super) fn strike_at_output(&mut self, host: u64, output: &Output) -> bool {
+        let Some(transition) = (!self.aims.is_empty()).then(|| transition_of(output)).flatten() else {
+            return false;
+        };
+        let Output::Send { to, .. } = output else {
+            // A step without a message has only its node to lose.
+            if self.strike(host, transition, None) {
+                self.cut_power_soon(host);
+            }
+            return false;
+        };
+        let peer = match to {
+            Peer::Node(id) => (1..=self.roster.spare()).find(|host| self.roster.id(*host) == id.value()),
+            Peer::Address(name) => Some(Address::of(name).node).filter(|host| *host <= self.roster.spare()),
+        };
+        self.strike(host, transition, peer)
+    }
+
+    /// Counts a step that a host takes with a peer, and strikes if it is the awaited one. Returns whether its message is lost.
+    pub(super) fn strike(&mut self, host: u64, transition: Transition, peer: Option<u64>) -> bool {
+        let mut is_lost = false;
+        for mut aim in core::mem::take(&mut self.aims) {
+            let window = &self.scenario.faults[aim.place];
+            let Fault::Strike { transition: awaited, step, victim } = window.fault else { continue };
+            if awaited != transition || aim.passed < step {
+                aim.passed += u64::from(awaited == transition);
+                self.aims.push(aim);
+                continue;
+            }
+            self.effects.count(window.id, FaultKind::Strike);
+            self.marks.note(transition.into());
+            match victim {
+                Victim::Node => self.cut_power_soon(host),
+                Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),
+                Victim::Leader => {
+                    let leader = (1..=self.roster.spare()).find(|host| self.leads(*host));
+                    self.cut_power_soon(leader.unwrap_or(host));
+                }
+                Victim::Message => is_lost = true,
+            }
+        }
+        is_lost
+    }
+
+    fn cut_power_soon(&mut self, node: u64) {
+        let (at, process) = (self.now + self.pause(node, 0, 3), self.host(node).started);
+        self.queue.push(at, Event::Outage { node, process });
+    }
+}
