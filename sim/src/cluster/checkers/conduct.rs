@@ -1,5 +1,6 @@
 //! (Ours) Passes the steps of a node to the checkers that judge a bug at its cause, before a client can notice it.
 
+use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::id::Term;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Message, Node, Output, Peer, Reply};
@@ -20,7 +21,10 @@ impl Checkers {
         if let Output::Reply { id, reply } = output {
             self.count_all(Rule::Clients, matches!(reply, Reply::Rejected(_)).into());
             let verdict = self.conservation.replies(node, *id);
-            self.judge(Rule::Conservation, verdict);
+            // A release without access control also replies to the announcement of a sender.
+            if self.features.supports(node, ACCESS_CONTROL) {
+                self.judge(Rule::Conservation, verdict);
+            }
         }
         if !self.features.is_current(node) {
             return;
