@@ -9,7 +9,7 @@ fn assert_passes(command: &[&str], seeds: &str) {
 
 #[test]
 fn short_seeds_of_the_pure_world_pass() {
-    // These are short runs. One on trial takes half a minute without optimization.
+    // These are short runs. Those on trial are too slow without optimization.
     assert_passes(&["sweep", "--from", "13"], "3");
 }
 

@@ -462,8 +462,8 @@ impl RaftNode {
 
     /// Sets the [priority](crate::guide::consensus#fitness-to-lead) of this node for the leadership, until it stops.
     ///
-    /// The fit voter with the highest priority becomes the leader within some seconds. The default is 0, or `raft.priority` in the
-    /// configuration file.
+    /// The fit voter with the highest priority becomes the leader, but not in its first 20 election timeouts after a restart.
+    /// The default is 0, or `raft.priority` in the configuration file.
     ///
     /// # Errors
     ///

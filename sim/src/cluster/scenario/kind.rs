@@ -30,7 +30,8 @@ pub enum Kind {
 }
 
 /// Number of runs of each kind in a thousand. They follow from the costs of a run, in processor time relative to a short
-/// one: 2 for maintenance, 3 for redb or a trial, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
+/// one: 2 for maintenance, 3 for redb, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
+/// The trials instead get the shares that their rules must judge.
 const PURE: [(Kind, u64); 9] = [
     (Kind::Short, 301),
     (Kind::Lasting, 275),
