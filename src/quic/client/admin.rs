@@ -204,6 +204,7 @@ impl Client {
     async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.patience();
         loop {
+            let began = Instant::now();
             let command = Box::new(Command::SetFeatureLevel { from, to });
             let request = || Request::Propose(Proposal::Metadata(command.clone()));
             let refusal = match self.carry_out(request).await {
@@ -218,6 +219,10 @@ impl Client {
                 // A node that has just started may register in a moment.
                 Err(ClientError::Rejected(Rejection::Unregistered(_))) if Instant::now() < deadline => {
                     self.shared.back_off(deadline).await;
+                    continue;
+                }
+                // A lost reply was followed by a rejection. The command is idempotent, so asking again settles it.
+                Err(ClientError::Unknown(_)) if began < deadline && began.elapsed() < self.patience() => {
                     continue;
                 }
                 Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_)))) => {

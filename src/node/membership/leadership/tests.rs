@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::application::kv::{Command, KeyValue};
+use crate::base::id::LogIndex;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{Caller, Message, Reply, Request};
+use crate::node::{Caller, Message, Rejection, Reply, Request};
 use crate::raft::Body;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -189,4 +190,18 @@ fn slow_leader_yields_to_a_higher_priority_or_a_much_faster_voter() {
         [outranks(120, 1), outranks(120, 0), outranks(70, 0), outranks(300, 1)],
         [true, false, true, false]
     );
+}
+
+#[test]
+fn follower_that_gets_no_entries_is_unfit_and_has_no_followers_of_its_metadata() {
+    let mut cluster = three_nodes();
+    let [leader, starved, _] = roles(&cluster);
+    cluster.loses = Box::new(move |to, message| {
+        to == starved && matches!(message, Message::Raft(raft) if matches!(raft.body, Body::Append { .. }))
+    });
+    put(&mut cluster, leader);
+    cluster.pass(20 * SECOND);
+    assert_eq!(cluster.nodes[&starved].health().unfitness, Some(Unfitness::Behind));
+    let reply = cluster.ask(starved, Caller::Client, Request::FollowMetadata { after: LogIndex::default() });
+    assert_eq!(reply, Reply::Rejected(Rejection::Unconfirmed));
 }
