@@ -8,6 +8,7 @@ mod determinism;
 mod exhaustive;
 mod fuzz;
 mod gate;
+mod known_failures;
 mod protocol;
 mod quic;
 mod released;

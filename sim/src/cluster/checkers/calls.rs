@@ -34,7 +34,7 @@ impl Checkers {
         let faulty: Vec<u64> = sick.iter().chain(stopped).copied().collect();
         let mut what =
             format!("from {began:?} to {:?}, with only the nodes {faulty:?} out, {failure}", self.now);
-        if let Needs::Topic(name) = &report.needs
+        if let Needs::Topic(name) | Needs::SteadyLeaders(name) = &report.needs
             && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
         {
             let describe =
@@ -47,6 +47,7 @@ impl Checkers {
 
     /// Checks that the leadership of a healthy quorum does not flap.
     pub(super) fn judge_election(&mut self, node: u64) {
+        self.service.leads(node, self.copies.metadata(), self.now);
         if self
             .service
             .judged

@@ -94,7 +94,9 @@ exemptions! {
         manual("operating", "list at least one running member in the new node's `raft.peers`"),
     TooFewReplicas "a call fails whose topic lacks healthy replicas"
         manual("partitions", "While the ISR has fewer than `min_in_sync` members, no record is committed."),
-    NotIdempotent "a producer without `acks=all` gets an unknown outcome"
+    CutOffFromLeader "a call fails that needs a replica which the Raft leader cannot reach"
+        manual("partitions", "It is fenced, regardless of gossip."),
+    NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
         manual("partitions", "With the other settings, it does not repeat a batch that may have been written, for example when the leader changes."),
     TopicDeleted "a call fails whose topic is deleted"
         manual("partitions", "Deleting a topic fails the calls that wait for it."),
@@ -124,6 +126,7 @@ exemptions! {
     UnevenClocks "timing is not judged after a clock has jumped or drifted" ALL_CALLS,
     LargeRun "records are not judged among thousands of partitions" ALL_CALLS,
     IncompleteLog "locks and keys are not judged after an unseen entry or an eviction" ALL_CALLS,
+    CalmHosts "on trial, background jobs are short, and no node is replaced by its image" ALL_CALLS,
     EndsWhenServed "a run that is not on trial ends after two seconds of service" ALL_CALLS,
     PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" ALL_CALLS,
 }
@@ -153,6 +156,7 @@ impl Exemption {
             (Exemption::CarefulClients, true),
             (Exemption::UnevenClocks, !scenario.has_even_clocks()),
             (Exemption::LargeRun, shape.is_crowded()),
+            (Exemption::CalmHosts, shape.trial.is_some()),
             (Exemption::EndsWhenServed, shape.ends_early && shape.trial.is_none()),
             (Exemption::PlacementLeftAlone, has_records && has(FaultKind::is_procedure)),
         ];

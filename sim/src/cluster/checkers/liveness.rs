@@ -6,6 +6,7 @@
 use rivven_cluster::ClientError;
 
 use super::{Rule, Verdict, broken};
+use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::history::{History, Operation, Outcome};
 use crate::kit::runtime::MILLISECOND;
@@ -48,6 +49,8 @@ impl Liveness {
 pub(super) fn judged<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
     let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
     let quorum = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
+    // On trial, `availability` judges the calls of that phase.
+    let quorum = if shape.trial == Some(Trial::Lasting) { 0..0 } else { quorum };
     let all = recovered(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {
         *called >= all || (quorum.contains(called) && returned.is_some_and(|at| at < quorum.end))

@@ -200,6 +200,8 @@ pub struct Checkers {
     access: access::Permissions,
     links: Links,
     controller: Controller,
+    /// Length of the latest backup so far.
+    pub(crate) backup_bytes: usize,
     service: Service,
     health: Health,
     conservation: Conservation,
@@ -826,6 +828,7 @@ impl Checkers {
                 self.broken(Rule::Invariant, what);
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
+            Event::Halted { .. } => self.service.halts(node, self.now),
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
                 self.features.joined(node);

@@ -1,10 +1,14 @@
 //! An operator who backs up the running cluster over the network. The world restores each backup elsewhere.
 
+use core::pin::Pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
+use std::io;
 
 use rivven_cluster::driver::backup::OnGap;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::OnlineBackupError;
+use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
 use super::calls::CallError;
@@ -17,6 +21,28 @@ use crate::kit::faults::FaultKind;
 
 /// Shortest time between two backups.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The destination of a backup. It reports its growth, so that a slow backup differs from one that hangs.
+struct File<'a> {
+    actor: &'a Actor,
+    bytes: Vec<u8>,
+}
+
+impl AsyncWrite for File<'_> {
+    fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.bytes.extend_from_slice(bytes);
+        self.actor.report(WorkloadEvent::BackupGrows(self.bytes.len()));
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
 
 /// Returns whether a run takes backups. No operation may replace the cluster or its state machine.
 pub(super) fn is_planned(scenario: &Scenario) -> bool {
@@ -36,7 +62,7 @@ pub(super) async fn take(actor: Actor) {
     loop {
         actor.pause(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
-        let (began, mut file) = (actor.moment().now, Vec::new());
+        let (began, mut file) = (actor.moment().now, File { actor: &actor, bytes: Vec::new() });
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {
                 // A backup to a stream depends on the node that it has begun with.
@@ -57,7 +83,7 @@ pub(super) async fn take(actor: Actor) {
                         (Needs::Topic(gap.topic.clone()), Some(format!("a backup has a gap: {gap}")));
                     actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
                 }
-                actor.report(WorkloadEvent::BackedUp(file, report));
+                actor.report(WorkloadEvent::BackedUp(file.bytes, report));
                 true
             }
             Err(error) => !error.is_outage(),

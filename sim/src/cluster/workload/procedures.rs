@@ -133,9 +133,10 @@ impl Operator {
             let client = self.actor.open_at(address_of(host));
             // Only a query lets it learn the members by itself.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
-            self.wait_until_spared(node).await;
+            // It learns them after that answer, so not from a node that has just lost power.
+            let was_ready = self.wait_until_spared(node).await;
             self.restart_host(host).await;
-            if is_connected && self.hosts > 2 {
+            if is_connected && was_ready && self.hosts > 2 {
                 let step = || async { client.metadata().await.map_err(text) };
                 self.repeat("a client that was given only the stopped node has found another", step).await;
             }
@@ -145,8 +146,9 @@ impl Operator {
         self.wait_all_ready().await;
     }
 
-    /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will.
-    async fn wait_until_spared(&self, node: NodeId) {
+    /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will. Returns whether the node
+    /// was ready.
+    async fn wait_until_spared(&self, node: NodeId) -> bool {
         let step = || async {
             let health = self.client.cluster_health().await.map_err(text)?;
             let own = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
@@ -154,13 +156,13 @@ impl Operator {
             match &own.stop_obstacle {
                 Some(StopObstacle::Partitions { .. }) if are_ready => {
                     self.actor.report(WorkloadEvent::Exempt(Exemption::NoSpareReplica));
-                    Ok(())
+                    Ok(true)
                 }
                 Some(obstacle) => Err(format!("{obstacle}: {health:?}")),
-                None => Ok(()),
+                None => Ok(own.not_ready.is_none()),
             }
         };
-        self.repeat("a node can be stopped", step).await;
+        self.repeat("a node can be stopped", step).await
     }
 
     /// Upgrading, Rolling upgrade.

@@ -23,7 +23,8 @@ use tokio::time::Instant;
 
 use super::formats::FORMAT;
 use super::stage::{Actor, Phase, WorkloadEvent};
-use crate::cluster::checkers::{ClientResponse, Exemption, Needs, Rule};
+use crate::cluster::checkers::CallReport;
+use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
@@ -100,8 +101,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
-            let needs = Needs::Topic(topic.clone());
-            let producer = producers.entry(topic).or_insert_with_key(open);
+            let producer = producers.entry(topic.clone()).or_insert_with_key(open);
             let (is_spread, mut bytes) = (actor.one_in(4), 0);
             for _ in 0..=actor.below(4) {
                 sent += 1;
@@ -113,7 +113,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
                 let (record, partition) =
                     (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
                 let sending =
-                    send(actor.clone(), Arc::clone(producer), needs.clone(), acks, partition, record);
+                    send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
                 pending.spawn(order.clone().check(actor.clone(), sent, sending));
             }
             // Beyond the bandwidth of a link, no implementation could keep up.
@@ -154,7 +154,7 @@ impl LastCommitted {
 async fn send(
     actor: Actor,
     producer: Arc<Producer>,
-    needs: Needs,
+    topic: String,
     acks: Acks,
     partition: Option<u32>,
     record: Record,
@@ -172,19 +172,25 @@ async fn send(
             None => producer.send(record).await,
         }
     };
-    let began = Instant::now();
+    let (began, clock) = (actor.moment().now, Instant::now());
     let sending = async {
         match sending.await {
-            // A single attempt has met a change of the leader.
-            Err(ProduceFailure::Unknown(_)) if acks != Acks::All && began.elapsed() < actor.timeout() => {
-                Ok(None)
+            // The single attempt has failed, which only a change of the leader excuses.
+            Err(error @ ProduceFailure::Unknown(_))
+                if acks != Acks::All && clock.elapsed() < actor.timeout() =>
+            {
+                Ok(Err(error))
             }
-            sent => sent.map(Some),
+            sent => sent.map(Ok),
         }
     };
-    match actor.call_with(needs, sending).await {
-        Ok(None) => actor.report(WorkloadEvent::Exempt(Exemption::NotIdempotent)),
-        Ok(Some(written)) => match written.offset.filter(|_| acks == Acks::All) {
+    match actor.call_with(Needs::Topic(topic.clone()), sending).await {
+        Ok(Err(error)) => {
+            let (needs, failure) =
+                (Needs::SteadyLeaders(topic), Some(format!("a record has failed: {error}")));
+            actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+        }
+        Ok(Ok(written)) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {
                 actor.report(WorkloadEvent::Told(ClientResponse::Record {
                     partition: written.partition,

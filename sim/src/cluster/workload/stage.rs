@@ -94,6 +94,8 @@ pub(crate) enum WorkloadEvent {
     /// An operator wants these nodes to be removed.
     Removes(Vec<u64>),
     BackupBegins,
+    /// The file of the backup has reached this length.
+    BackupGrows(usize),
     /// The file of a backup. Only the pure world takes backups, and restores them itself.
     BackedUp(Vec<u8>, Report),
     /// An operator does something to a host.
@@ -139,6 +141,7 @@ impl WorkloadEvent {
             WorkloadEvent::Reached(mark) => marks.note(mark),
             WorkloadEvent::Removes(nodes) => checkers.wants_removed(&nodes),
             WorkloadEvent::BackupBegins => checkers.backup_begins(),
+            WorkloadEvent::BackupGrows(bytes) => checkers.backup_bytes = bytes,
             WorkloadEvent::BackedUp(..) => {}
             WorkloadEvent::Order(host, order) => return Some((host, order)),
         }

@@ -110,7 +110,15 @@ impl Phases {
         is_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
-        let busy = || (!is_idle).then(|| (Rule::Liveness, "a client or a node still works".to_owned()));
+        let backup_bytes = checkers.backup_bytes;
+        let busy = || {
+            (!is_idle).then(|| {
+                (
+                    Rule::Liveness,
+                    format!("a client or a node still works, with {backup_bytes} bytes of a backup written"),
+                )
+            })
+        };
         let unsettled = self.unsettled(shape, present, checkers).or_else(busy);
         let Some((rule, what)) =
             unsettled.or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
@@ -122,7 +130,7 @@ impl Phases {
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }
-        // With tiny limits, a plan or a backlog may need longer. It gets more time as long as it advances.
+        // With tiny limits, a plan, a backlog or a backup may need longer. It gets more time as long as it advances.
         let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
         let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest);
         if is_late {
