@@ -203,8 +203,8 @@ impl Client {
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
     async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.patience();
+        let mut unknown = None;
         loop {
-            let began = Instant::now();
             let command = Box::new(Command::SetFeatureLevel { from, to });
             let request = || Request::Propose(Proposal::Metadata(command.clone()));
             let refusal = match self.carry_out(request).await {
@@ -221,16 +221,20 @@ impl Client {
                     self.shared.back_off(deadline).await;
                     continue;
                 }
-                // A lost reply was followed by a rejection. The command is idempotent, so asking again settles it.
-                Err(ClientError::Unknown(_)) if began < deadline && began.elapsed() < self.patience() => {
+                // The command is idempotent, so a later answer can settle its outcome.
+                Err(error @ ClientError::Unknown(_)) if Instant::now() < deadline => {
+                    unknown = Some(error);
+                    self.shared.back_off(deadline).await;
                     continue;
                 }
-                Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_)))) => {
+                Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_))))
+                    if unknown.is_none() || reason != Rejection::Forbidden =>
+                {
                     return Err(ClientError::NotUpgraded(format!(
                         "cannot raise the feature level: {reason}"
                     )));
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(unknown.unwrap_or(error)),
             };
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),

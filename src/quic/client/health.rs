@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::base::id::{LogIndex, NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
 use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem};
 use crate::partition::metadata::{Metadata, Topic};
 use crate::quic::{Client, ClientError};
@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
-    /// The leader, or `None` if none has confirmed a read with a quorum.
+    /// The leader, or `None` if none has answered this client and confirmed a read with a quorum.
     pub leader: Option<NodeId>,
     /// The members, in ascending order of ID.
     pub members: Vec<MemberHealth>,
@@ -58,7 +58,7 @@ pub enum StopObstacle {
     /// The cluster has no leader, so nothing is known for certain.
     #[error("the cluster has no leader")]
     NoLeader,
-    /// A joint membership change is in progress, or the voters have just changed.
+    /// A joint membership change is in progress.
     #[error("a membership change is in progress")]
     MembershipChanges,
     /// The other voters that are ready, and connected to one of them, are no quorum.
@@ -89,8 +89,6 @@ struct View {
     pending_joins: Vec<PendingJoin>,
     /// The nodes to which it has a connection.
     reached: BTreeSet<NodeId>,
-    /// Its applied index, and the voters that it knows.
-    voters: Option<(LogIndex, Vec<NodeId>)>,
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
@@ -126,7 +124,6 @@ impl Client {
         }
         let mut answers = asked.join_all().await;
         answers.sort_by_key(|(member, _)| member.node);
-        let is_changing = listed.is_joint || is_outdated(&listed, &answers);
         // After a timeout, the list is that of a follower. It lacks the progress, and may be far behind.
         let has_leader = listed.members.iter().any(|member| member.matched.is_some());
         // This read comes last, so that no answer is newer than the ISRs.
@@ -144,11 +141,7 @@ impl Client {
             members.push(member);
         }
         for member in &mut members {
-            member.stop_obstacle = match &metadata {
-                None => Some(StopObstacle::NoLeader),
-                Some(_) if is_changing => Some(StopObstacle::MembershipChanges),
-                Some(metadata) => stop_obstacle(member.node, &ready, &listed, metadata),
-            };
+            member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
         }
         let topics = metadata.iter().flat_map(Metadata::topics);
         let under_replicated = topics.map(|(_, topic)| count_under_replicated(topic)).sum();
@@ -180,7 +173,6 @@ impl Client {
         }
         let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
         let reached = up.filter_map(|peer| peer.node).collect();
-        let voters = status.raft.as_ref().map(|raft| (raft.indexes.applied, raft.voters.clone()));
         found.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
             found.alarms.extend(machine.difference.iter().map(ToString::to_string));
@@ -189,12 +181,12 @@ impl Client {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let ready = status.check_ready();
             found.not_ready = ready.err().map(|reason| reason.to_string());
-            return Ok(View { pending_joins: Vec::new(), reached, voters });
+            return Ok(View { pending_joins: Vec::new(), reached });
         };
         found.alarms.extend(health.alarms());
         found.not_ready = health.ready.err().map(|reason| reason.to_string());
         found.problems = health.problems;
-        Ok(View { pending_joins: health.pending_joins, reached, voters })
+        Ok(View { pending_joins: health.pending_joins, reached })
     }
 }
 
@@ -211,26 +203,20 @@ fn reach<'a>(nodes: &'a [NodeId], ready: &'a Ready) -> impl Iterator<Item = usiz
     nodes.iter().filter(|node| ready.contains_key(node)).map(count)
 }
 
-/// Returns whether the member that has applied most knows other voters, as when a deposed leader has made the list.
-fn is_outdated(listed: &Members, answers: &[(MemberHealth, View)]) -> bool {
-    let newest =
-        answers.iter().filter_map(|(_, view)| view.voters.as_ref()).max_by_key(|(applied, _)| *applied);
-    newest.is_some_and(|(_, voters)| !voters.iter().copied().eq(voters_of(listed)))
-}
-
-fn voters_of(members: &Members) -> impl Iterator<Item = NodeId> {
-    members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node)
-}
-
 fn stop_obstacle(
     node: NodeId,
     ready: &Ready,
     members: &Members,
-    metadata: &Metadata,
+    metadata: Option<&Metadata>,
 ) -> Option<StopObstacle> {
+    let Some(metadata) = metadata else { return Some(StopObstacle::NoLeader) };
+    if members.is_joint {
+        return Some(StopObstacle::MembershipChanges);
+    }
     let others =
         |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
-    let voters: Vec<NodeId> = voters_of(members).collect();
+    let voters = members.members.iter().filter(|member| member.part == Part::Voter);
+    let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
     let (most, needed) = (reach(&others(&voters), ready).max().unwrap_or(0), voters.len() / 2 + 1);
     if most < needed && voters.contains(&node) {
