@@ -828,7 +828,7 @@ impl Checkers {
                 self.broken(Rule::Invariant, what);
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
-            Event::Halted { .. } => self.service.halts(node, self.now),
+            Event::Halted { .. } if self.service.halts(node, self.now) => self.exempt(Exemption::LateHalt),
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
                 self.features.joined(node);

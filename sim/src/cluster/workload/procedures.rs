@@ -133,10 +133,12 @@ impl Operator {
             let client = self.actor.open_at(address_of(host));
             // Only a query lets it learn the members by itself.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
-            // It learns them after that answer, so not from a node that has just lost power.
             let was_ready = self.wait_until_spared(node).await;
             self.restart_host(host).await;
-            if is_connected && was_ready && self.hosts > 2 {
+            if is_connected && !was_ready {
+                // The client asks for the members after its first answer, and the node may have lost power in between.
+                self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
+            } else if is_connected && self.hosts > 2 {
                 let step = || async { client.metadata().await.map_err(text) };
                 self.repeat("a client that was given only the stopped node has found another", step).await;
             }

@@ -110,15 +110,11 @@ impl Phases {
         is_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
-        let backup_bytes = checkers.backup_bytes;
-        let busy = || {
-            (!is_idle).then(|| {
-                (
-                    Rule::Liveness,
-                    format!("a client or a node still works, with {backup_bytes} bytes of a backup written"),
-                )
-            })
+        let backup = match checkers.backup_bytes {
+            0 => String::new(),
+            bytes => format!("; the latest backup has {bytes} bytes"),
         };
+        let busy = || (!is_idle).then(|| (Rule::Liveness, format!("a client or a node still works{backup}")));
         let unsettled = self.unsettled(shape, present, checkers).or_else(busy);
         let Some((rule, what)) =
             unsettled.or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
