@@ -6,15 +6,27 @@ use rivven_sim::checkers::Rule;
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{Options, run};
 
+fn fails(text: &str, rule: Rule, symptom: &str) {
+    let scenario = Scenario::parse(text).expect("a scenario");
+    let violation = run(&scenario, Options::default()).violation.expect("it is not repaired yet");
+    assert!(violation.rule == rule && violation.what.contains(symptom), "{violation}");
+}
+
 /// Pure seed 4040. Owner: fair shares for records, which also remove the exemption `LoadYields`.
 ///
 /// A follower fetches again only after its last write. With a slow disk, and reads of a single batch, it copies a partition no
 /// faster than the producers fill it. Nothing slows them down for a replica outside the ISR, so a rolling upgrade never ends.
 #[test]
 fn follower_never_catches_up_with_its_producers() {
-    let scenario =
-        Scenario::parse(include_str!("known_failures/follower-never-catches-up.json")).expect("a scenario");
-    let violation = run(&scenario, Options::default()).violation.expect("it is not repaired yet");
-    assert_eq!(violation.rule, Rule::Procedures);
-    assert!(violation.what.contains("not in sync"), "{violation}");
+    fails(include_str!("known_failures/follower-never-catches-up.json"), Rule::Procedures, "not in sync");
+}
+
+/// Pure seed 2970. Owner: fair shares, which must keep a greedy client from starving a modest one.
+///
+/// The leader's disk is slow, but fast enough to count as fit, and it admits only two commands at a time. A free slot goes to
+/// whichever retry arrives next, so one caller is rejected until its timeout.
+#[test]
+fn caller_starves_at_a_busy_leader() {
+    let text = include_str!("known_failures/caller-starves-at-a-busy-leader.json");
+    fails(text, Rule::Availability, "too many requests");
 }
