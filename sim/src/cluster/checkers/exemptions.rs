@@ -96,7 +96,7 @@ exemptions! {
         manual("partitions", "While the ISR has fewer than `min_in_sync` members, no record is committed."),
     CutOffFromLeader "a call fails that needs a replica which the Raft leader cannot reach"
         manual("partitions", "A node that has lost only its link to that leader is therefore fenced, too."),
-    LateHalt "a faulty node halts late, and the others get time to recover"
+    LateHalt "a faulty leader halts late, and the others get time to recover"
         manual("consensus", "The leader or the connection was lost."),
     LostBeforeDiscovery "a client's only node fails before it has named the members" ALL_CALLS,
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"

@@ -828,7 +828,11 @@ impl Checkers {
                 self.broken(Rule::Invariant, what);
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
-            Event::Halted { .. } if self.service.halts(node, self.now) => self.exempt(Exemption::LateHalt),
+            Event::Halted { .. }
+                if self.latest_leader.1 == node && self.service.leader_halts(node, self.now) =>
+            {
+                self.exempt(Exemption::LateHalt)
+            }
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
                 self.features.joined(node);
