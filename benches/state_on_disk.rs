@@ -102,7 +102,7 @@ impl Observer<Stored> for Steps {
 async fn run_node(config: &Path) -> Result<()> {
     let database = redb::Builder::new().set_cache_size(64 << 20).create(config.with_extension("redb"))?;
     let steps = Steps { began: None, longest: Duration::ZERO, file: config.with_extension("step") };
-    let mut node = NodeFile::read(config)?.start(Stored::open(Store::new(database)?)?, steps).await?;
+    let node = NodeFile::read(config)?.start(Stored::open(Store::new(database)?)?, steps).await?;
     Ok(node.stopped().await?)
 }
 

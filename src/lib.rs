@@ -23,7 +23,7 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let mut node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+//!     let node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
 //!     node.wait_ready().await?;
 //!
 //!     // Returns once the write is durable on a quorum.
@@ -46,8 +46,9 @@
 //! | `driver-core` | [`driver`]: the tokio task that runs a node, and the segment log |
 //! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`] and the clients |
 //! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
+//! | `quic-aws-lc-rs`, `config-aws-lc-rs` | `quic-core` and `config` with [aws-lc-rs in place of ring](guide::embedding#tls) |
 //! | `driver`, `quic` | the corresponding `-core` feature, plus a store on redb |
-//! | `cli` (default) | all of the above, and the `rivven-cluster` binary |
+//! | `cli` (default) | `quic` and `config`, plus the `rivven-cluster` binary |
 //! | `knobs` | lets `rivven-sim` lower internal limits; of no use in production |
 //!
 //! # Layers
@@ -71,23 +72,34 @@
 //! ```
 #![warn(unused_qualifications)]
 // The documentation links to the items of all features.
-#![cfg_attr(not(all(feature = "config", feature = "quic")), allow(rustdoc::broken_intra_doc_links))]
+#![cfg_attr(not(all(feature = "config-base", feature = "quic")), allow(rustdoc::broken_intra_doc_links))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("rivven-cluster needs a target with 64-bit pointers: its limits do not fit into less");
 
+#[cfg(all(feature = "quic-base", not(any(feature = "quic-core", feature = "quic-aws-lc-rs"))))]
+compile_error!(
+    "rivven-cluster needs a crypto provider: enable `quic-core`, `config` or their forms with `-aws-lc-rs`"
+);
+
+// Both libraries have the same interface.
+#[cfg(feature = "quic-aws-lc-rs")]
+extern crate aws_lc_rs as crypto;
+#[cfg(all(feature = "quic-core", not(feature = "quic-aws-lc-rs")))]
+extern crate ring as crypto;
+
 mod application;
 mod base;
 pub mod client;
 mod cluster_state;
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub mod config;
 #[cfg(feature = "driver-core")]
 pub mod driver;
 pub mod guide;
 pub mod proto;
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 pub mod quic;
 #[cfg(feature = "driver-core")]
 mod storage;
@@ -117,7 +129,7 @@ pub use self::{
     cluster_state::{description, directory, ledger, session},
 };
 
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 #[doc(inline)]
 pub use self::quic::{
     Client, ClientConfig, Consumer, GroupConsumer, Lease, LockGuard, PartitionManager, Producer, RaftConfig,

@@ -126,10 +126,17 @@ fn sans_io_modules_are_pure() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources() {
         let is_core = part_of(&path).is_some_and(|part| !WITH_IO.contains(&part.as_str()));
-        for (number, line) in code(&text).filter(|_| is_core) {
+        // A test may give a node the state of an application that ignores these rules.
+        let mut lines = code(&text).filter(|_| is_core);
+        while let Some((number, line)) = lines.next() {
+            if is_test(&path) && line.starts_with("#[expect(clippy::disallowed_types") {
+                lines.next();
+                continue;
+            }
             // serde's traits have methods for the floats of a user's type.
             let line = line.replace("deserialize_f32 deserialize_f64", "");
             let line = line.replace("serialize_f32(f32) serialize_f64(f64)", "");
+            let line = line.replace("visit_f64<E: Error>(self, value: f64)", "");
             for (banned, instead) in BANNED_IN_CORES {
                 if line.contains(banned) {
                     complaints.push(format!("{}:{number}: {banned}: {instead}", path.display()));

@@ -46,7 +46,7 @@ fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
 
 async fn run(file: NodeFile, state: Stored) -> DatabaseResult<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut node = RaftNode::from_file(file.path, state).await?;
+    let node = RaftNode::from_file(file.path, state).await?;
     Ok(tokio::select! {
         stopped = node.stopped() => stopped,
         _ = terminate.recv() => node.shutdown().await,

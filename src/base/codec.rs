@@ -67,8 +67,18 @@ pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError>
 
 /// Returns whether a value is encoded as these bytes.
 pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
-    is_longer_than(value, bytes.len()) == Some(false)
-        && try_encode(value).is_ok_and(|encoded| encoded == bytes)
+    let mut rest = Expected(bytes);
+    bincode::serde::encode_into_writer(value, &mut rest, FORMAT).is_ok() && rest.0.is_empty()
+}
+
+/// A writer that fails unless it gets these bytes.
+struct Expected<'a>(&'a [u8]);
+
+impl bincode::enc::write::Writer for Expected<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0 = self.0.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
+        Ok(())
+    }
 }
 
 /// Decodes a value from the start of `bytes` with a seed, and returns it with its encoded length.

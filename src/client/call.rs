@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
-use crate::application::access::Change;
 use crate::base::id::PeerName;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
@@ -144,7 +143,7 @@ impl Call {
             Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
             | Request::AddMember { .. }
             | Request::ChangeMembers(_) => (true, false),
-            Request::QueryStale { .. } if Change::in_request(request).is_some() => (true, false),
+            Request::QueryStale { .. } if request.changes_access() => (true, false),
             Request::Query { .. }
             | Request::QueryStale { .. }
             | Request::Status
@@ -307,6 +306,18 @@ impl Call {
         let reason = self.attempts.reason();
         let is_unknown = self.may_have_happened() && !self.is_read;
         if is_unknown { ClientError::Unknown(reason) } else { ClientError::Unavailable(reason) }
+    }
+
+    /// Returns the error for a request whose client was closed.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn closed(&self) -> ClientError {
+        if self.may_have_happened() && !self.is_read { self.give_up() } else { ClientError::Closed }
+    }
+
+    /// Returns whether the request changes nothing.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn is_read(&self) -> bool {
+        self.is_read
     }
 
     /// Returns whether a failed attempt may have taken effect.

@@ -25,7 +25,7 @@
 //! transport.
 
 mod call;
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 mod channel;
 mod group;
 mod holding;
@@ -67,14 +67,14 @@ pub use self::{
     watch::WatchPosition,
 };
 
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 pub(crate) use self::channel::{Channel, Outcome};
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 pub(crate) use self::outcome::{check_length, decode};
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 pub(crate) use self::place::{is_place, shares};
 
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 #[doc(inline)]
 pub use crate::quic::{
     Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, Followed, GroupConsumer, GroupEvent,
@@ -83,7 +83,7 @@ pub use crate::quic::{
     Recorded, Route, RouteBy, TokenError, TopicChanges, TypedClient, Watch, Written,
 };
 
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
 pub use crate::quic::Held;

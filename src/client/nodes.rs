@@ -103,7 +103,7 @@ impl Nodes {
     }
 
     /// Returns whether the client has lost its access: most nodes have refused its last request, and none has accepted it.
-    #[cfg(any(test, feature = "quic-core"))]
+    #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn is_refused(&self) -> bool {
         self.is_refused
     }

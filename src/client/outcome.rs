@@ -118,6 +118,11 @@ pub enum ClientError {
         "the state machine cannot decode its own state at index {0}, so the node keeps its log; the node has logged the reason"
     )]
     StateUnreadable(LogIndex),
+    /// The client was closed, or its node was shut down. The command was not applied and never will be.
+    ///
+    /// Do not retry: this client never works again.
+    #[error("the client is closed, or its node has shut down; nothing was changed")]
+    Closed,
 }
 
 impl ClientError {

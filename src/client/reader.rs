@@ -142,7 +142,7 @@ impl Reader {
     }
 
     /// Returns the leader epoch in which the position was validated.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn checked_in(&self) -> Option<LeaderEpoch> {
         if let Check::Checked(epoch) = self.check { Some(epoch) } else { None }
     }

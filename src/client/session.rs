@@ -155,13 +155,13 @@ impl Numbers {
     }
 
     /// Records that the lease is lost, although the session may still be open.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn abandon(&mut self) {
         self.time.end();
     }
 
     /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn is_finished(&self) -> bool {
         self.has_ended
     }

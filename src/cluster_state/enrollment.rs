@@ -242,7 +242,7 @@ impl Token {
 
 impl JoiningNode {
     /// Returns what the joining node signs with the token. The signature admits no other key, address or predecessor.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn statement(&self) -> Vec<u8> {
         crate::base::codec::encode(&("rivven-cluster admission", self))
     }
@@ -250,8 +250,8 @@ impl JoiningNode {
     /// Checks that a holder of the token has signed the statement. Only the QUIC transport can join by token.
     pub(crate) fn is_proved_by(&self, signature: &[u8]) -> bool {
         cfg_select! {
-            feature = "quic-core" => {
-                let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, self.token);
+            feature = "quic-base" => {
+                let key = crypto::signature::UnparsedPublicKey::new(&crypto::signature::ED25519, self.token);
                 key.verify(&self.statement(), signature).is_ok()
             }
             _ => {

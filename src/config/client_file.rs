@@ -1,11 +1,11 @@
 //! One file with all that a client needs to connect.
 
-use core::time::Duration;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::RENEWAL_INTERVAL;
 use crate::base::id::PeerName;
+use crate::quic::DEFAULT_TIMEOUT;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
     read_pem, unreadable, unwritable,
@@ -13,8 +13,6 @@ use crate::quic::{
 
 /// Beginning of the line that lists the nodes.
 const ADDRESSES: &str = "addresses:";
-/// Request timeout of [`Client::from_file`].
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The addresses of a cluster, a certificate, its private key and the trusted CAs, in one PEM file.
 ///
@@ -117,7 +115,7 @@ impl Client {
     pub fn from_file(path: impl Into<PathBuf>) -> Result<Client, EndpointError> {
         let path = path.into();
         let ClientFile { addresses, credentials } = ClientFile::read(&path)?;
-        let config = ClientConfig { addresses, timeout: TIMEOUT };
+        let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
         let reloader = client.certificate_reloader().clone();
         client.keep_running(reloader.follow(CredentialFiles::single(&path), credentials, RENEWAL_INTERVAL));

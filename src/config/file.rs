@@ -21,11 +21,11 @@ use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
-use crate::quic::NodeSettings;
 use crate::quic::{
     Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, OnEvent,
     RaftNode, RaftNodeError,
 };
+use crate::quic::{NodeSettings, OperatorSource};
 
 /// Interval at which certificate files are checked for changes.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -113,7 +113,7 @@ impl NodeFileError {
 impl RaftNode {
     /// Starts a node from a [YAML file](crate::guide::configuration), as `rivven-cluster run` does.
     ///
-    /// The node serves metrics if the file has a `metrics_address`, and reloads its certificates when they change. It
+    /// The node serves probes and metrics if the file has a `metrics_address`, and reloads its certificates when they change. It
     /// logs through `tracing`, so install a subscriber. It installs no signal handlers: call [`RaftNode::shutdown`] to
     /// shut it down gracefully.
     ///
@@ -124,8 +124,15 @@ impl RaftNode {
         path: impl Into<PathBuf>,
         state_machine: S,
     ) -> Result<RaftNode, NodeFileError> {
-        let path = path.into();
-        blocking(move || NodeFile::read(&path)).await?.start_boxed(Box::new(state_machine), |_| ()).await
+        RaftNode::from_file_boxed(path.into(), BoxedMachine(Box::new(state_machine))).await
+    }
+
+    #[inline(never)]
+    fn from_file_boxed(
+        path: PathBuf,
+        state_machine: BoxedMachine,
+    ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
+        Box::pin(blocking(move || NodeFile::read(&path)?.start_blocking(state_machine, OnEvent(|_| ()))))
     }
 }
 
@@ -182,19 +189,31 @@ impl NodeFile {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        let file = self.clone();
-        let (credentials, first_token) = blocking(move || file.read_others()).await?;
+        blocking(move || self.start_blocking(state_machine, observer)).await
+    }
+
+    fn start_blocking<S, O>(self, state_machine: S, observer: O) -> Result<RaftNode, NodeFileError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+    {
+        let (credentials, first_token) = self.read_others()?;
         let open = |address| {
             let port = Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
             Ok::<_, NodeFileError>((address, port))
         };
         let port = self.settings.metrics_address.map(open).transpose()?;
         let settings = self.node_settings(credentials.clone(), first_token.is_some());
-        let mut node = RaftNode::launch(settings, None, state_machine, observer).await?;
+        let operator = OperatorSource::Files(CredentialFiles {
+            certificate: self.path.with_file_name("operator.pem"),
+            key: self.path.with_file_name("operator.key"),
+            ..self.runnable.tls.files()
+        });
+        let mut node = RaftNode::launch(settings, operator, None, state_machine, observer)?;
         if let Some((address, port)) = port {
-            let mut served =
+            let end =
                 port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;
-            node.spawn(async move { served.closed().await });
+            node.end_with(end);
         }
         let renewal = node.certificate_reloader().clone();
         let files = self.runnable.tls.files();

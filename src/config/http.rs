@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/health` | 200 if the node answers within five seconds, else 503 |
 //! | `/ready` | 200 if the node is [ready](Health::ready), else 503 with the reason |
-//! | all others | the metrics |
+//! | all others | the metrics, or 404 if the application has installed its own recorder |
 //!
 //! The endpoint runs on its own thread, so that its clients never delay the node. Each connection serves one request.
 
@@ -43,11 +43,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The open port, before the node runs.
 pub(super) struct Port {
     listener: TcpListener,
-    metrics: PrometheusHandle,
+    /// `None` if the application collects the metrics.
+    metrics: Option<PrometheusHandle>,
 }
 
 impl Port {
-    /// Listens, and collects the metrics of this process from now on.
+    /// Listens, and collects the metrics of this process from now on, unless the application does.
     pub(super) fn open(address: SocketAddr) -> io::Result<Port> {
         static METRICS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
         let listener = bind_socket(address, Type::STREAM)?;
@@ -55,28 +56,31 @@ impl Port {
         let listener = TcpListener::from(listener);
         listener.set_nonblocking(true)?;
         let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
-        let metrics = metrics.ok_or_else(|| {
-            io::Error::other(
-                "the application has installed its own metrics exporter: remove `metrics_address`",
-            )
-        })?;
         meter::describe();
         Ok(Port { listener, metrics })
     }
 
-    /// Answers requests about this node, on another thread, until the result is dropped.
-    pub(super) fn serve(self, node: Handle) -> io::Result<oneshot::Sender<()>> {
+    /// Answers requests about this node, on another thread.
+    ///
+    /// Polling the result ends that, and waits until the port is closed. Dropping it ends that, too.
+    pub(super) fn serve(self, node: Handle) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (alive, dropped) = oneshot::channel();
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (alive, gone) = oneshot::channel::<()>();
         runtime.spawn(async move {
             if let Err(error) = self.accept(node).await {
                 tracing::error!("the metrics endpoint has failed: {error}");
             }
         });
-        std::thread::Builder::new()
-            .name("rivven http".to_owned())
-            .spawn(move || runtime.block_on(dropped))?;
-        Ok(alive)
+        std::thread::Builder::new().name("rivven http".to_owned()).spawn(move || {
+            let _ = runtime.block_on(stopped);
+            drop(runtime);
+            drop(alive);
+        })?;
+        Ok(async move {
+            drop(stop);
+            let _ = gone.await;
+        })
     }
 
     async fn accept(self, node: Handle) -> io::Result<()> {
@@ -90,7 +94,7 @@ impl Port {
             };
             let (node, metrics) = (node.clone(), self.metrics.clone());
             tokio::spawn(async move {
-                let answer = service_fn(|request| answer(request, &node, &metrics));
+                let answer = service_fn(|request| answer(request, &node, metrics.as_ref()));
                 let mut connection = http1::Builder::new();
                 let served = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
                 // A client that is too slow or has gone needs no answer.
@@ -104,16 +108,23 @@ impl Port {
 async fn answer(
     request: Request<Incoming>,
     node: &Handle,
-    metrics: &PrometheusHandle,
+    metrics: Option<&PrometheusHandle>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let checked = match request.uri().path() {
-        "/health" => health(node).await.map(drop),
-        "/ready" => health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())),
-        _ => return Ok(Response::new(metrics.render().into())),
-    };
-    let (code, text) = match checked {
+    let probe = |checked: Result<(), String>| match checked {
         Ok(()) => (StatusCode::OK, "OK\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    };
+    let (code, text) = match (request.uri().path(), metrics) {
+        ("/health", _) => probe(health(node).await.map(drop)),
+        ("/ready", _) => {
+            probe(health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())))
+        }
+        (_, Some(metrics)) => (StatusCode::OK, metrics.render()),
+        (_, None) => {
+            let text =
+                "the application's own exporter has the metrics; this port serves /health and /ready\n";
+            (StatusCode::NOT_FOUND, text.to_owned())
+        }
     };
     let mut response = Response::new(text.into());
     *response.status_mut() = code;

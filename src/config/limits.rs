@@ -14,14 +14,14 @@ use crate::wire::FRAME_BYTES_MAX;
 
 /// Declares the keys of the section, and how they are read and listed. Each has the name of its field in the settings.
 macro_rules! keys {
-    (connections: $($connection:ident)*; requests: $($request:ident)*) => {
+    (connections: $($(#[$of_connection:meta])? $connection:ident)*; requests: $($(#[$of_request:meta])? $request:ident)*) => {
         /// Keys of the section.
         #[derive(Default, Deserialize)]
         #[serde(deny_unknown_fields)]
         pub(super) struct Section {
-            $($connection: Option<Spanned<u64>>,)*
+            $($(#[$of_connection])? $connection: Option<Spanned<u64>>,)*
             frame_timeout_ms: Option<Spanned<u64>>,
-            $($request: Option<Spanned<u64>>,)*
+            $($(#[$of_request])? $request: Option<Spanned<u64>>,)*
         }
 
         fn read_connections(given: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
@@ -47,8 +47,12 @@ macro_rules! keys {
 
 keys! {
     connections: connections_max client_connections_max handshakes_max requests_per_stream_max requests_max
-        callers_bytes_max;
-    requests: command_bytes_max proposals_max reads_max reads_bytes_max snapshot_state_bytes_max
+        #[serde(default, deserialize_with = "super::size::read")] callers_bytes_max;
+    requests:
+        #[serde(default, deserialize_with = "super::size::read")] command_bytes_max
+        proposals_max reads_max
+        #[serde(default, deserialize_with = "super::size::read")] reads_bytes_max
+        #[serde(default, deserialize_with = "super::size::read")] snapshot_state_bytes_max
 }
 
 /// Returns the budget from which the other keys take their defaults.

@@ -28,6 +28,7 @@ mod paths;
 mod prepare;
 mod recorder;
 mod restore;
+mod size;
 mod template;
 mod top_level;
 
@@ -58,6 +59,8 @@ pub use self::partitioning::PartitioningSettings;
 pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;
 pub use self::restore::RestoreOptions;
+#[doc(hidden)]
+pub use self::size::parse_size;
 pub use self::template::{NodeOptions, check_address};
 
 /// The validated settings of a configuration file.
@@ -180,6 +183,7 @@ struct Cluster {
     rack: Option<String>,
     tls: Option<paths::Tls>,
     metrics_address: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "size::read")]
     memory_bytes: Option<Spanned<u64>>,
     #[serde(default, deserialize_with = "section")]
     raft: Raft,
@@ -202,7 +206,9 @@ struct Raft {
     election_timeout_max_ms: Option<Spanned<u64>>,
     heartbeat_interval_ms: Option<Spanned<u64>>,
     snapshot_entries: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "size::read")]
     snapshot_bytes: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "size::read")]
     retained_bytes: Option<Spanned<u64>>,
     #[serde(default)]
     learner: bool,
@@ -233,7 +239,10 @@ struct Parsed {
 impl Parsed {
     fn read(text: &str, folder: &Path) -> Result<Parsed, ConfigError> {
         let cluster = read(text)?.cluster;
-        let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s);
+        let scrub_rate = cluster
+            .partitioning
+            .as_ref()
+            .and_then(|section| section.scrub_bytes_per_s.as_ref().map(|rate| rate.value));
         let priority = cluster.raft.priority;
         Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate, priority })
     }

@@ -42,7 +42,8 @@ pub(super) struct Section {
     fetch_wait_max_ms: Option<Spanned<u64>>,
     moves_per_node: Option<Spanned<u64>>,
     moves_total: Option<Spanned<u64>>,
-    pub(super) scrub_bytes_per_s: Option<u64>,
+    #[serde(default, deserialize_with = "super::size::read")]
+    pub(super) scrub_bytes_per_s: Option<Spanned<u64>>,
 }
 
 /// Default number of points of a node on the ring.

@@ -168,6 +168,17 @@ fn budget_of_one_gib_gives_the_defaults_of_the_library() {
 }
 
 #[test]
+fn sizes_can_have_units() {
+    let with = |size: &str| parse(&PUBLISHED.replace("  raft:", &format!("  memory_bytes: {size}\n  raft:")));
+    for (size, bytes) in [("256MiB", "268435456"), ("'256 Mi'", "268435456"), ("300mb", "300000000")] {
+        assert_eq!(with(size).unwrap().limits, with(bytes).unwrap().limits, "{size}");
+    }
+    for wrong in ["1.5GiB", "-1", "2 bicycles", "99999999999TiB"] {
+        assert!(with(wrong).unwrap_err().to_string().contains("a whole number of bytes or units"), "{wrong}");
+    }
+}
+
+#[test]
 fn limits_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap();
     let budget = MemoryBudget::MIN;
@@ -406,7 +417,7 @@ fn node_settings(more: &str) -> NodeSettings {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     let required = "cluster:\n  node_id: 1\n  bind_address: 127.0.0.1:9094\n  data_dir: data\n  tls: {ca: a, cert: b, key: c}\n";
     write!(file, "{required}{more}").unwrap();
-    let (of_code, _) = RaftConfig::default().into_settings(None).unwrap();
+    let (of_code, _) = RaftConfig::default().into_settings(None, None).unwrap();
     NodeFile::read(file.path()).unwrap().node_settings(of_code.credentials, false)
 }
 
@@ -420,7 +431,7 @@ fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder()
     let config = RaftConfig { partitioning: Some(Default::default()), ..RaftConfig::default() };
     for (budget, key) in [(None, "  memory_bytes: 1073741824\n"), (Some(MemoryBudget::MIN), "")] {
         let of_file = node_settings(&format!("{key}  partitioning: {{}}\n  recorder: {{enabled: false}}\n"));
-        assert_eq!(compared(of_file), compared(config.clone().into_settings(budget).unwrap().0));
+        assert_eq!(compared(of_file), compared(config.clone().into_settings(None, budget).unwrap().0));
     }
 }
 

@@ -8,8 +8,9 @@ use core::pin::Pin;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
-use super::executor::{ExecutorThread, in_context};
+use super::executor::{ExecutorThread, STOP_TIMEOUT};
 use super::pool::Pool;
 use super::storage_thread::{Completion, StorageCommand, StorageThread};
 use crate::application::state_machine::Frozen;
@@ -125,7 +126,8 @@ pub struct ThreadDisk {
     room: Option<oneshot::Receiver<bool>>,
     /// Thread of the state machine, from its first job on.
     executor: Option<ExecutorThread>,
-    pool: Pool,
+    /// `None` once closed.
+    pool: Option<Pool>,
 }
 
 impl ThreadDisk {
@@ -150,7 +152,7 @@ impl ThreadDisk {
             in_flight: None,
             room: None,
             executor: None,
-            pool: Pool::start()?,
+            pool: Some(Pool::start()?),
         })
     }
 
@@ -161,7 +163,28 @@ impl ThreadDisk {
                 return executor.run(job, outbox);
             }
         }
-        self.pool.run(Box::new(in_context(move || drop(outbox.send(job.run())))));
+        self.run_in_pool(move || drop(outbox.send(job.run())));
+    }
+
+    fn run_in_pool(&self, job: impl FnOnce() + Send + 'static) {
+        if let Some(pool) = &self.pool {
+            pool.run(job);
+        }
+    }
+
+    /// Waits for the jobs, which may have the state machine or a view of its database.
+    async fn stop_jobs(executor: Option<ExecutorThread>, pool: Option<Pool>) {
+        let stopped = async {
+            if let Some(executor) = executor {
+                executor.stop().await;
+            }
+            if let Some(pool) = pool {
+                pool.stop().await;
+            }
+        };
+        if timeout(STOP_TIMEOUT, stopped).await.is_err() {
+            tracing::warn!("the node stops while its state machine is still in a call");
+        }
     }
 
     fn send(&self, command: StorageCommand) {
@@ -235,7 +258,7 @@ impl Disk for ThreadDisk {
                 built.map_or_else(|_| lost("it panicked while building a snapshot"), Completion::Built),
             );
         };
-        self.pool.run(Box::new(write));
+        self.run_in_pool(write);
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
@@ -297,8 +320,6 @@ impl Disk for ThreadDisk {
         if let Some(gone) = self.saver_gone.take() {
             let _ = gone.await;
         }
-        if let Some(executor) = self.executor.take() {
-            executor.stop().await;
-        }
+        ThreadDisk::stop_jobs(self.executor.take(), self.pool.take()).await;
     }
 }

@@ -1,10 +1,10 @@
 //! The thread on which a node's state machine runs.
 
 use core::time::Duration;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use crate::node::{BackgroundJob, Input};
 
@@ -13,7 +13,7 @@ const SLICE: Duration = Duration::from_millis(10);
 /// Size of the thread's stack in bytes. It is that of a main thread, where a state machine may have run before.
 pub(super) const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time for which a node that stops waits for its state machine.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A thread that runs one job after the other.
 pub(super) struct ExecutorThread {
@@ -31,7 +31,9 @@ impl ExecutorThread {
         let work = in_context(move || {
             for (job, result) in inbox {
                 let began = std::time::Instant::now();
-                let _ = result.send(job.run_while(|| began.elapsed() < SLICE));
+                // A job reports its panic by dropping its result.
+                let run = || drop(result.send(job.run_while(|| began.elapsed() < SLICE)));
+                let _ = catch_unwind(AssertUnwindSafe(run));
             }
             drop(alive);
         });
@@ -44,20 +46,28 @@ impl ExecutorThread {
         let _ = self.jobs.send((job, result));
     }
 
-    /// Waits for the job in progress, so that the node can drop its state machine and release what that holds.
+    /// Waits until the queued jobs have run, and the thread has ended.
     pub(super) async fn stop(self) {
         drop(self.jobs);
-        if timeout(STOP_TIMEOUT, self.gone).await.is_err() {
-            tracing::warn!("the node stops while its state machine is still in a call");
-        }
+        let _ = self.gone.await;
     }
 }
 
 /// Makes `work` run in the current tokio runtime and `tracing` span, on whichever thread.
-pub(super) fn in_context(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
+pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
     let (runtime, span) = (tokio::runtime::Handle::try_current().ok(), tracing::Span::current());
     move || {
         let _inside = runtime.as_ref().map(tokio::runtime::Handle::enter);
-        span.in_scope(work);
+        span.in_scope(work)
     }
+}
+
+/// Runs `work` on a thread on which it may block, and waits for it.
+#[cfg(feature = "quic-base")]
+pub(crate) fn run_blocking<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("rivven start".to_owned()).stack_size(STACK_BYTES);
+        let ended = thread.spawn_scoped(scope, in_context(work))?.join();
+        Ok(ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }

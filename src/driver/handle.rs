@@ -56,8 +56,6 @@ pub struct Handle {
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
     let (callers, announced, audit) = (Arc::new(Semaphore::new(CALLERS_MAX)), Arc::default(), Arc::default());
-    // Prometheus would miss the first event of a counter that appears with it.
-    metrics::counter!("rivven_requests_denied_total").increment(0);
     (Handle { inputs: sender.clone(), inbox: sender, callers, announced, audit }, receiver)
 }
 
@@ -100,7 +98,7 @@ impl Handle {
     }
 
     /// Like [`submit_as`](Handle::submit_as), but rejects a write if the node has stopped, so that its outcome is known.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) async fn submit_or_reject(
         &self,
         source: &Arc<Source>,

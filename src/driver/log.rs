@@ -1,5 +1,5 @@
-//! Logs the events of a node. Events that need the attention of an operator are warnings or errors; all others have
-//! level debug.
+//! Logs the events of a node. Events that need the attention of an operator are warnings or errors. Changes of
+//! the leader and of the members have level info, and all others debug.
 //!
 //! Each line is in a span with the node's term. That span is nested in one with the node's ID, if the code that started
 //! the node created one.
@@ -11,6 +11,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::node::{Event, Node, NotReady, Unfitness};
 use crate::partition::metadata::{Delta, Metadata};
+use crate::raft::{Membership, Role, SoftState};
 use crate::swim;
 
 /// Logs an event of `node`.
@@ -74,14 +75,29 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
         Event::Metadata { deltas, .. } => changes(deltas, node.metadata()),
-        Event::Formed { .. }
-        | Event::Standing(_)
-        | Event::Membership(_)
-        | Event::TakenIn
-        | Event::Gossip(_) => {
-            tracing::debug!(?event);
-        }
+        Event::Formed { voters } => tracing::info!(voters = ?numbers(voters), "the cluster has formed"),
+        Event::TakenIn => tracing::info!("this node has joined the cluster"),
+        Event::Standing(standing) => leader(standing),
+        Event::Membership(membership) => members(membership),
+        Event::Gossip(_) => tracing::debug!(?event),
     }
+}
+
+fn leader(standing: &SoftState) {
+    match (standing.role, standing.leader) {
+        (Role::Leader, _) => tracing::info!("this node is the leader"),
+        (_, Some(leader)) => tracing::info!("node {leader} is the leader"),
+        (role, None) => tracing::info!(%role, "this node knows no leader"),
+    }
+}
+
+fn members(membership: &Membership) {
+    let (voters, learners) = (numbers(membership.voters()), numbers(membership.learners()));
+    tracing::info!(?voters, ?learners, is_joint = membership.is_joint(), "the members have changed");
+}
+
+fn numbers<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
+    nodes.into_iter().map(|node| node.value()).collect()
 }
 
 fn resignation(to: NodeId, unfitness: Option<Unfitness>) {

@@ -8,7 +8,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use metrics::{counter, gauge};
+use metrics::{Counter, counter, gauge};
 
 use super::Observer;
 use crate::application::state_machine::StateMachine;
@@ -21,6 +21,12 @@ use crate::swim::{self, State, Swim};
 
 /// Interval at which the metrics are updated.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of counters that follow a total of the node.
+const TOTALS_MAX: usize = 48 + Refusal::ALL.len();
+
+/// The gauges that have labels.
+const LABELED: [&str; 4] = ["rivven_links", "rivven_problems", "rivven_members", "rivven_group_lag_records"];
 
 /// All states of a member in SWIM.
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
@@ -69,10 +75,32 @@ pub fn list() -> Vec<Metric> {
     metrics
 }
 
-/// An [`Observer`] that updates the metrics of a node once a second.
-#[derive(Clone, Copy, Debug, Default)]
+/// An [`Observer`] that updates the metrics of a node once a second, and sets its gauges to 0 when it has stopped.
+#[derive(Clone, Copy, Debug)]
 pub struct Meter {
     next: Option<Instant>,
+    /// Whether the node had halted or left at the last update.
+    had_ended: bool,
+    has_gossip: bool,
+    /// The node's totals at the last update, in the order in which they are exported.
+    totals: [u64; TOTALS_MAX],
+}
+
+impl Default for Meter {
+    fn default() -> Meter {
+        Meter { next: None, had_ended: false, has_gossip: false, totals: [0; TOTALS_MAX] }
+    }
+}
+
+/// The totals that remain to be exported in one update.
+struct Totals<'a>(core::slice::IterMut<'a, u64>);
+
+impl Totals<'_> {
+    /// Adds the growth of a total to its counter, which may have counted for an earlier node of this process.
+    fn export(&mut self, counter: &Counter, total: u64) {
+        let last = self.0.next().expect("each counter has a place");
+        counter.increment(total.saturating_sub(core::mem::replace(last, total)));
+    }
 }
 
 impl<S: StateMachine> Observer<S> for Meter {
@@ -86,12 +114,30 @@ impl<S: StateMachine> Observer<S> for Meter {
     }
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        if self.next.is_none_or(|next| next <= now) {
+        let has_ended = node.halted().is_some() || node.has_left();
+        if self.next.is_none_or(|next| next <= now) || has_ended != self.had_ended {
             if self.next.is_none() {
                 export_zeros();
             }
             self.next = Some(now + INTERVAL);
-            export(node);
+            self.had_ended = has_ended;
+            self.has_gossip = node.gossip().is_some();
+            export(node, &mut Totals(self.totals.iter_mut()));
+        }
+    }
+
+    fn stopped(&mut self) {
+        for metric in list().iter().filter(|metric| !metric.is_counter && !LABELED.contains(&metric.name)) {
+            gauge!(metric.name).set(0);
+        }
+        for state in ["up", "down"] {
+            gauge!("rivven_links", "state" => state).set(0);
+        }
+        for kind in Problem::KINDS {
+            gauge!("rivven_problems", "kind" => *kind).set(0);
+        }
+        for state in STATES.iter().filter(|_| self.has_gossip) {
+            gauge!("rivven_members", "state" => state.to_string()).set(0);
         }
     }
 }
@@ -101,18 +147,13 @@ fn export_zeros() {
     counter!("rivven_alarms_total").increment(0);
     counter!("rivven_damage_found_total").increment(0);
     counter!("rivven_duplicate_ids_total").increment(0);
-    for refusal in Refusal::ALL {
-        counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")).increment(0);
-    }
+    counter!("rivven_requests_denied_total").increment(0);
 }
 
-fn export<S: StateMachine>(node: &Node<S>) {
+fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     let status = node.status();
     export_raft(&status);
-    export_counters(&status);
-    if let Some(swim) = node.gossip() {
-        export_gossip(swim);
-    }
+    export_counters(&status, totals);
     gauge!("rivven_log_bytes").set(large(node.log_bytes()));
     let machine = node.machine_status();
     gauge!("rivven_diverged").set(flag(machine.difference.is_some()));
@@ -129,13 +170,13 @@ fn export<S: StateMachine>(node: &Node<S>) {
     gauge!("rivven_state_bytes").set(large(health.state_bytes));
     gauge!("rivven_state_fetching").set(flag(health.state_bytes_fetched.is_some()));
     gauge!("rivven_state_fetched_bytes").set(large(health.state_bytes_fetched.unwrap_or_default()));
-    counter!("rivven_state_sent_bytes_total").absolute(health.state_bytes_sent);
+    totals.export(&counter!("rivven_state_sent_bytes_total"), health.state_bytes_sent);
     gauge!("rivven_state_near_limit").set(flag(health.is_state_near_limit));
-    counter!("rivven_scrubbed_bytes_total").absolute(health.integrity.scrubbed_bytes);
-    counter!("rivven_scrub_passes_total").absolute(health.integrity.passes);
+    totals.export(&counter!("rivven_scrubbed_bytes_total"), health.integrity.scrubbed_bytes);
+    totals.export(&counter!("rivven_scrub_passes_total"), health.integrity.passes);
     gauge!("rivven_scrub_remaining_bytes").set(large(health.integrity.remaining_bytes));
     gauge!("rivven_damaged_batches").set(large(health.integrity.damaged_batches));
-    counter!("rivven_repaired_batches_total").absolute(health.integrity.repaired_batches);
+    totals.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
     gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
     gauge!("rivven_sessions").set(float(node.sessions()));
     gauge!("rivven_topics").set(float(node.metadata().topics().count()));
@@ -143,6 +184,10 @@ fn export<S: StateMachine>(node: &Node<S>) {
     gauge!("rivven_partitions_leaderless").set(float(node.metadata().leaderless_count()));
     if let Some(replicas) = node.replicas() {
         export_replicas(replicas);
+    }
+    // These totals come last, so that the others keep their places without them.
+    if let Some(swim) = node.gossip() {
+        export_gossip(swim, totals);
     }
 }
 
@@ -166,31 +211,32 @@ fn export_raft(status: &Status) {
     gauge!("rivven_learners").set(float(raft.learners.len()));
 }
 
-fn export_counters(status: &Status) {
+fn export_counters(status: &Status, totals: &mut Totals<'_>) {
     let stats = &status.stats;
-    counter!("rivven_elections_won_total").absolute(stats.elections_won);
-    counter!("rivven_commands_appended_total").absolute(stats.appended);
-    counter!("rivven_commands_applied_total").absolute(stats.applied);
-    counter!("rivven_commands_repeated_total").absolute(stats.repeated);
-    counter!("rivven_commands_forwarded_total").absolute(stats.forwarded);
-    counter!("rivven_commands_unknown_total").absolute(stats.unknown);
-    counter!("rivven_requests_rejected_total").absolute(stats.rejected);
-    counter!("rivven_reads_total").absolute(stats.reads);
-    counter!("rivven_read_rounds_total").absolute(stats.read_rounds);
-    counter!("rivven_writes_total").absolute(stats.writes);
-    counter!("rivven_messages_sent_total").absolute(stats.sent);
-    counter!("rivven_messages_held_total").absolute(stats.held);
-    counter!("rivven_messages_dropped_total").absolute(stats.unreachable);
-    counter!("rivven_messages_stalled_total").absolute(stats.stalled);
-    for (refusal, count) in &stats.refused {
-        counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")).absolute(*count);
+    totals.export(&counter!("rivven_elections_won_total"), stats.elections_won);
+    totals.export(&counter!("rivven_commands_appended_total"), stats.appended);
+    totals.export(&counter!("rivven_commands_applied_total"), stats.applied);
+    totals.export(&counter!("rivven_commands_repeated_total"), stats.repeated);
+    totals.export(&counter!("rivven_commands_forwarded_total"), stats.forwarded);
+    totals.export(&counter!("rivven_commands_unknown_total"), stats.unknown);
+    totals.export(&counter!("rivven_requests_rejected_total"), stats.rejected);
+    totals.export(&counter!("rivven_reads_total"), stats.reads);
+    totals.export(&counter!("rivven_read_rounds_total"), stats.read_rounds);
+    totals.export(&counter!("rivven_writes_total"), stats.writes);
+    totals.export(&counter!("rivven_messages_sent_total"), stats.sent);
+    totals.export(&counter!("rivven_messages_held_total"), stats.held);
+    totals.export(&counter!("rivven_messages_dropped_total"), stats.unreachable);
+    totals.export(&counter!("rivven_messages_stalled_total"), stats.stalled);
+    for refusal in Refusal::ALL {
+        let count = stats.refused.get(&refusal).copied().unwrap_or_default();
+        totals.export(&counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")), count);
     }
-    counter!("rivven_snapshots_built_total").absolute(stats.snapshots_built);
-    counter!("rivven_snapshots_sent_total").absolute(stats.snapshots_sent);
-    counter!("rivven_snapshots_installed_total").absolute(stats.snapshots_installed);
+    totals.export(&counter!("rivven_snapshots_built_total"), stats.snapshots_built);
+    totals.export(&counter!("rivven_snapshots_sent_total"), stats.snapshots_sent);
+    totals.export(&counter!("rivven_snapshots_installed_total"), stats.snapshots_installed);
 }
 
-fn export_gossip(swim: &Swim) {
+fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
     let mut by_state = BTreeMap::from(STATES.map(|state| (state, 0_usize)));
     for member in swim.members() {
         *by_state.entry(member.state).or_default() += 1;
@@ -201,10 +247,10 @@ fn export_gossip(swim: &Swim) {
     gauge!("rivven_member_health").set(f64::from(swim.health()));
     gauge!("rivven_gossip_backlog").set(float(swim.backlog()));
     let swim::Stats { sent, sent_bytes, received, foreign, forged, flooding, misdirected, .. } = swim.stats();
-    counter!("rivven_gossip_datagrams_sent_total").absolute(*sent);
-    counter!("rivven_gossip_sent_bytes_total").absolute(*sent_bytes);
-    counter!("rivven_gossip_bytes_sent_total").absolute(*sent_bytes);
-    counter!("rivven_gossip_datagrams_received_total").absolute(received.iter().sum());
+    totals.export(&counter!("rivven_gossip_datagrams_sent_total"), *sent);
+    totals.export(&counter!("rivven_gossip_sent_bytes_total"), *sent_bytes);
+    totals.export(&counter!("rivven_gossip_bytes_sent_total"), *sent_bytes);
+    totals.export(&counter!("rivven_gossip_datagrams_received_total"), received.iter().sum());
     let malformed = swim.stats().malformed.values().sum();
     let refused = [
         ("malformed", malformed),
@@ -214,14 +260,14 @@ fn export_gossip(swim: &Swim) {
         ("misdirected", *misdirected),
     ];
     for (reason, count) in refused {
-        counter!("rivven_gossip_datagrams_refused_total", "reason" => reason).absolute(count);
+        totals.export(&counter!("rivven_gossip_datagrams_refused_total", "reason" => reason), count);
     }
     let swim::Stats { probes, probes_failed, suspicions, declared_dead, refutations, .. } = swim.stats();
-    counter!("rivven_probes_total").absolute(*probes);
-    counter!("rivven_probes_failed_total").absolute(*probes_failed);
-    counter!("rivven_suspicions_total").absolute(*suspicions);
-    counter!("rivven_members_declared_dead_total").absolute(*declared_dead);
-    counter!("rivven_refutations_total").absolute(*refutations);
+    totals.export(&counter!("rivven_probes_total"), *probes);
+    totals.export(&counter!("rivven_probes_failed_total"), *probes_failed);
+    totals.export(&counter!("rivven_suspicions_total"), *suspicions);
+    totals.export(&counter!("rivven_members_declared_dead_total"), *declared_dead);
+    totals.export(&counter!("rivven_refutations_total"), *refutations);
 }
 
 fn export_replicas(replicas: &Replicas) {

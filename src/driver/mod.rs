@@ -40,6 +40,7 @@ use tokio::time::timeout;
 
 use self::audit::AuditLog;
 use self::demand::Demand;
+use self::executor::STOP_TIMEOUT;
 use self::handle::reject;
 use self::timer::Timer;
 use crate::application::access::Policy;
@@ -55,6 +56,8 @@ use crate::swim;
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
+#[cfg(feature = "quic-base")]
+pub(crate) use self::executor::run_blocking;
 pub use self::handle::{Handle, Inbound, ReplyTo, inbox};
 pub use self::meter::Meter;
 pub use self::runtime::run_dedicated;
@@ -158,6 +161,8 @@ pub trait Observer<S> {
     fn settled(&mut self, _now: Instant, _node: &Node<S>) {}
     /// Called after the node has panicked, with the panic message. The node receives no further inputs.
     fn panicked(&mut self, _now: Instant, _text: &str, _node: &Node<S>) {}
+    /// Called last, however the driver has ended.
+    fn stopped(&mut self) {}
 }
 
 impl<S> Observer<S> for () {}
@@ -183,6 +188,10 @@ impl<S, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     fn panicked(&mut self, now: Instant, text: &str, node: &Node<S>) {
         self.0.panicked(now, text, node);
         self.1.panicked(now, text, node);
+    }
+    fn stopped(&mut self) {
+        self.0.stopped();
+        self.1.stopped();
     }
 }
 
@@ -211,6 +220,11 @@ impl<S, A: Observer<S>> Observer<S> for Option<A> {
     fn panicked(&mut self, now: Instant, text: &str, node: &Node<S>) {
         if let Some(observer) = self {
             observer.panicked(now, text, node);
+        }
+    }
+    fn stopped(&mut self) {
+        if let Some(observer) = self {
+            observer.stopped();
         }
     }
 }
@@ -290,6 +304,14 @@ pub struct Driver<S, C, T, D, O> {
     demand: Demand,
     /// Whether [`Handle::shutdown`] was called. After only an [`Input::Leave`], the driver keeps running.
     is_shutting_down: bool,
+    /// Points to [`Driver::finish`], whose bounds `Drop` cannot have.
+    finish: fn(&mut Self),
+}
+
+impl<S, C, T, D, O> Drop for Driver<S, C, T, D, O> {
+    fn drop(&mut self) {
+        (self.finish)(self);
+    }
 }
 
 impl<S, C, T, D, O> Driver<S, C, T, D, O>
@@ -325,13 +347,15 @@ where
             audit: AuditLog::default(),
             demand: Demand::default(),
             is_shutting_down: false,
+            finish: Self::finish,
         }
     }
 
     /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
     #[must_use]
-    pub fn with_inputs(self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
-        Driver { inputs, ..self }
+    pub fn with_inputs(mut self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
+        self.inputs = inputs;
+        self
     }
 
     /// Runs the node until [`Handle::shutdown`] completes a graceful shutdown, or every [`Handle`] is dropped.
@@ -369,9 +393,29 @@ where
             reject(inbound);
         }
         self.callers.clear();
+        let released = self.release_state_machine();
         self.transport.close().await;
-        let closed = timeout(CLOSE_TIMEOUT, self.disk.close()).await;
+        let released = async {
+            if let Some(released) = released {
+                let _ = timeout(STOP_TIMEOUT, released).await;
+            }
+        };
+        let ((), closed) = tokio::join!(biased; released, timeout(CLOSE_TIMEOUT, self.disk.close()));
+        tracing::info!("the node has stopped");
         result.and(closed.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
+    }
+
+    /// Starts the job that drops the state machine, which may block.
+    fn release_state_machine(&mut self) -> Option<PendingInput> {
+        self.node.release_state_machine().map(|job| self.disk.run(job))
+    }
+
+    /// Does what remains to be done even if the driver's task is cancelled.
+    fn finish(&mut self) {
+        drop(self.release_state_machine());
+        if let Err(error) = catch_panic(|| self.observer.stopped()) {
+            tracing::error!("an observer of the node panicked: {error}");
+        }
     }
 
     async fn drive(&mut self) -> Result<(), DriverError> {
@@ -413,6 +457,7 @@ where
                     self.handle(Input::Request { id: self.last_request, from, request })?;
                 }
                 Inbound::Shutdown => {
+                    tracing::info!("the node is shutting down");
                     self.is_shutting_down = true;
                     self.handle(Input::Leave)?;
                 }

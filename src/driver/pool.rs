@@ -3,12 +3,15 @@
 //! No job waits for another one: the pool grows whenever all of its threads are busy. The node bounds the number of jobs.
 //! One thread stays, so that jobs still run, one at a time, while the process cannot start another.
 
+use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex};
 
-use super::executor::STACK_BYTES;
+use tokio::sync::mpsc;
+
+use super::executor::{STACK_BYTES, in_context};
 use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
@@ -25,36 +28,54 @@ struct Queue {
 }
 
 /// A pool of threads. They end when it is dropped.
-pub(super) struct Pool(Arc<(Mutex<Queue>, Condvar)>);
+pub(super) struct Pool {
+    shared: Arc<(Mutex<Queue>, Condvar)>,
+    /// Each thread has a clone.
+    alive: mpsc::Sender<Infallible>,
+    /// Closes when the pool is dropped and all threads have ended.
+    gone: Option<mpsc::Receiver<Infallible>>,
+}
 
 impl Pool {
     /// Starts the thread that stays.
     pub(super) fn start() -> std::io::Result<Pool> {
-        let pool = Pool(Arc::default());
+        let (alive, gone) = mpsc::channel(1);
+        let pool = Pool { shared: Arc::default(), alive, gone: Some(gone) };
         pool.add_thread(Duration::MAX)?;
         Ok(pool)
     }
 
     /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job waits for a thread.
-    pub(super) fn run(&self, job: Job) {
-        let mut queue = lock(&self.0.0);
+    ///
+    /// The job finds the current runtime and span there.
+    pub(super) fn run(&self, job: impl FnOnce() + Send + 'static) {
+        let job = Box::new(in_context(job));
+        let mut queue = lock(&self.shared.0);
         queue.jobs.push_back(job);
         let has_thread = queue.idle >= queue.jobs.len();
         drop(queue);
         if has_thread {
-            self.0.1.notify_one();
+            self.shared.1.notify_one();
         } else if let Err(error) = self.add_thread(IDLE_TIME) {
             tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
         }
     }
 
+    /// Waits until the queued jobs have run, and the threads have ended.
+    pub(super) async fn stop(mut self) {
+        let Some(mut gone) = self.gone.take() else { return };
+        drop(self);
+        gone.recv().await;
+    }
+
     fn add_thread(&self, idle_time: Duration) -> std::io::Result<()> {
-        let shared = Arc::clone(&self.0);
+        let (shared, alive) = (Arc::clone(&self.shared), self.alive.clone());
         let work = move || {
             while let Some(job) = next(&shared, idle_time) {
                 // A job reports its panic by dropping its result.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
+            drop(alive);
         };
         // The state machine runs here if its own thread cannot start.
         std::thread::Builder::new()
@@ -78,7 +99,7 @@ fn next((queue, has_changed): &(Mutex<Queue>, Condvar), idle_time: Duration) -> 
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        lock(&self.0.0).is_closed = true;
-        self.0.1.notify_all();
+        lock(&self.shared.0).is_closed = true;
+        self.shared.1.notify_all();
     }
 }

@@ -53,7 +53,7 @@ pub struct Watched {
     pub members: watch::Receiver<Option<Membership>>,
     /// Index of the last applied command that changed topics, partitions or nodes.
     ///
-    /// Fetch the metadata itself with [`Request::Metadata`](crate::node::Request::Metadata). Copying it forevery
+    /// Fetch the metadata itself with [`Request::Metadata`](crate::node::Request::Metadata). Copying it for every
     /// change would be too expensive in a cluster with many partitions.
     pub metadata: watch::Receiver<LogIndex>,
 }
@@ -105,9 +105,10 @@ impl<S: StateMachine> Observer<S> for Watcher {
     }
 }
 
-/// A node that has stopped is not the leader, whatever its last state was.
+/// A node that has stopped is not the leader and knows none, whatever its last state was.
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.leadership.send_modify(|leadership| leadership.token = None);
+        self.leadership
+            .send_modify(|leadership| *leadership = Leadership { leader: None, token: None, ..*leadership });
     }
 }

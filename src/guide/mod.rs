@@ -1,7 +1,7 @@
 //! The guide: how to use, operate and test a cluster, and how the library works inside.
 //!
-//! Begin with [setting up a cluster](joining), and continue with [keys, locks and leases](coordination),
-//! [your own state machine](state_machine) or [topics](partitions). The [architecture](idea) introduces the internals.
+//! Begin with [setting up a cluster](joining), and continue with [embedding a node](embedding),
+//! [keys, locks and leases](coordination), [your own state machine](state_machine) or [topics](partitions). The [architecture](idea) introduces the internals.
 //!
 //! # Files in the repository
 //!
@@ -23,7 +23,7 @@ macro_rules! chapters {
     )*};
 }
 
-chapters!(joining coordination state_machine state_machine_reference state_on_disk partitions);
+chapters!(joining embedding coordination state_machine state_machine_reference state_on_disk partitions);
 chapters!(operating access backups troubleshooting kubernetes);
 chapters!(configuration metrics upgrading damage limits performance);
 chapters!(simulating fuzzing found);
@@ -45,6 +45,7 @@ pub mod examples {
     examples! {
         counter, "no_run", "The shortest service with its own state machine.";
         store, "rust", "A replicated store with a versioned state machine.";
+        http_service, "no_run", "An HTTP service on axum that embeds a node.";
         jobs, "rust", "A job queue that survives worker crashes.";
         one_active, "rust", "A service with one active instance, and its failover.";
         swim_node, "no_run", "Membership between processes, over QUIC.";

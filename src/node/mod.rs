@@ -241,13 +241,13 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Limits the scrub of a node that has had no input yet.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn set_scrub_rate(&mut self, bytes_per_second: u64) {
         self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
     }
 
     /// Sets the priority of a node that has had no input yet.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn set_priority(&mut self, priority: u8) {
         self.state.leadership.priority = priority;
     }
@@ -277,6 +277,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
+        self.host.forget_initial_state();
         self.cx.access.read(&recovered.entries);
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);

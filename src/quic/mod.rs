@@ -5,7 +5,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | run a node in your process | [`RaftNode`], [`RaftConfig`] |
+//! | run a node in your process | [`RaftNode`], [`RaftConfig`], [`RaftNodeBuilder`] |
 //! | run gossip membership without Raft | [`SwimNode`], [`SwimConfig`] |
 //! | load a certificate and its private key | [`Credentials::read`] |
 //! | create a certificate authority (CA) and issue certificates | [`Authority`] |
@@ -89,21 +89,25 @@ pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeEr
 pub use self::join::newcomer::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
 pub use self::node::builder::NodeBuilder;
+pub use self::node::error::RaftNodeError;
 pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
 pub use self::node::memory::MemoryBudget;
-pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
+pub use self::node::raft_config::RaftConfig;
+pub use self::node::raft_node::RaftNode;
+pub use self::node::reachability::Reachability;
+pub use self::node::start::RaftNodeBuilder;
 pub use self::node::transport::{QuicTransport, TransportError};
 pub use self::server::limits::ConnectionLimits;
 pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) use self::tls::{
     authority::generate_key,
     credentials::{read_pem, unreadable, unwritable},
 };
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, join::inspection::Inspection};
 #[doc(hidden)]
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
@@ -115,11 +119,14 @@ pub use crate::cluster_state::enrollment::{JoinRefusal, TokenStatus};
 #[expect(deprecated, reason = "released names stay public")]
 pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 // These enums are re-exported, because `use` cannot import variants through a type alias.
+#[cfg(feature = "config-base")]
+pub(crate) use self::client::DEFAULT_TIMEOUT;
 #[doc(hidden)]
 pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) use self::node::{
     boxed::{BoxedMachine, OnEvent},
+    clients::OperatorSource,
     settings::NodeSettings,
 };
 

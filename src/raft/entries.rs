@@ -11,7 +11,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raft::eraftpb;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -58,9 +57,12 @@ impl Chunk {
     }
 }
 
+/// Size of an entry without its content. It is the same for both codecs of raft-rs, so that a node behaves the same.
+const ENTRY_BYTES: usize = 96;
+
 /// Returns the memory that an entry takes, in bytes.
 pub(super) fn length_of(entry: &eraftpb::Entry) -> u64 {
-    let length = entry.data.len() + entry.context.len() + size_of::<eraftpb::Entry>();
+    let length = entry.data.len() + entry.context.len() + ENTRY_BYTES;
     to_u64(length)
 }
 
@@ -165,8 +167,7 @@ impl Entries {
         let first = Arc::make_mut(first);
         for entry in first.entries.iter_mut().take(self.forgotten) {
             let length = length_of(entry);
-            entry.data = Bytes::new();
-            entry.context = Bytes::new();
+            drop((entry.take_data(), entry.take_context()));
             first.bytes -= length - length_of(entry);
             self.bytes -= length - length_of(entry);
         }

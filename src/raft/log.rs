@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::Entries;
 use super::membership::Membership;
 use super::message::{Entry, HardState, Position, Snapshot};
+use super::payload::from_field;
 use super::{Recovered, RecoveryError};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
@@ -238,7 +239,7 @@ impl Log {
         let is_command = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
         };
-        last.into_iter().find(is_command).map(|entry| entry.data.clone())
+        last.into_iter().find(is_command).map(|entry| from_field(entry.data.clone()))
     }
 
     /// Returns the index of the last entry.

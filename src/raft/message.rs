@@ -14,6 +14,7 @@ use raft::eraftpb::{EntryType, MessageType};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::membership::{Change, Membership};
+use super::payload::{from_field, to_field};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
 
@@ -197,7 +198,7 @@ impl Body {
         let commit = LogIndex::new(message.commit);
         let index = LogIndex::new(message.index);
         let at = Position { index, term: Term::new(message.log_term) };
-        let context = message.take_context();
+        let context = from_field(message.take_context());
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 let entries = message.take_entries().into_iter().map(Entry::from_raft).collect();
@@ -262,12 +263,12 @@ impl Body {
             Body::Heartbeat { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeat);
                 message.commit = commit.value();
-                message.context = context;
+                message.context = to_field(context);
             }
             Body::HeartbeatResponse { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeatResponse);
                 message.commit = commit.value();
-                message.context = context;
+                message.context = to_field(context);
             }
             Body::TimeoutNow => message.set_msg_type(MessageType::MsgTimeoutNow),
         }
@@ -287,7 +288,7 @@ impl Ballot {
         message.commit = self.commit.index.value();
         message.commit_term = self.commit.term.value();
         if self.transfer {
-            message.context = Bytes::from_static(CAMPAIGN_TRANSFER);
+            message.context = to_field(Bytes::from_static(CAMPAIGN_TRANSFER));
         }
     }
 }
@@ -337,7 +338,7 @@ impl Entry {
     pub(super) fn from_raft(mut entry: eraftpb::Entry) -> Entry {
         let at = Position { index: LogIndex::new(entry.index), term: Term::new(entry.term) };
         let content = match entry.get_entry_type() {
-            EntryType::EntryNormal => Content::Command(entry.take_data()),
+            EntryType::EntryNormal => Content::Command(from_field(entry.take_data())),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                 let change = Change::decode(entry.get_context());
                 Content::Change(change.expect("a change in the log was encoded here"))
@@ -360,7 +361,7 @@ impl Content {
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry::default();
         match self {
-            Content::Command(command) => entry.data = command,
+            Content::Command(command) => entry.data = to_field(command),
             Content::Change(change) => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);
                 entry.context = change.encode().into();

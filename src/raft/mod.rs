@@ -59,6 +59,7 @@ mod logger;
 mod membership;
 mod message;
 mod outstanding;
+mod payload;
 mod promise;
 mod read;
 mod ready;
@@ -554,5 +555,5 @@ fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft
 }
 
 fn into_entry(proposal: Proposal) -> eraftpb::Entry {
-    eraftpb::Entry { data: proposal.command, ..eraftpb::Entry::default() }
+    eraftpb::Entry { data: payload::to_field(proposal.command), ..eraftpb::Entry::default() }
 }

@@ -7,11 +7,14 @@
 
 mod command_line;
 mod commands;
+#[cfg(target_os = "linux")]
+mod embedding;
 mod examples;
 mod failed_restore;
 mod founding;
 #[cfg(target_os = "linux")]
 mod hosts;
+mod http_service;
 mod kv_cli;
 mod lock_holders;
 mod members_cli;
@@ -19,6 +22,8 @@ mod partitions_cli;
 mod partitions_load;
 mod secrets;
 mod service;
+#[path = "../support/severable.rs"]
+mod severable;
 #[cfg(target_os = "linux")]
 mod signals;
 #[cfg(target_os = "linux")]

@@ -94,7 +94,7 @@ pub const SYSTEM_PREFIX: &str = "rivven/";
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let mut node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+///     let node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
 ///     node.wait_ready().await?;
 ///     let client = node.client();
 ///

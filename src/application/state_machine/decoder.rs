@@ -44,3 +44,32 @@ impl Decoded {
         self.value().map(|value| core::mem::swap(value, state)).is_some()
     }
 }
+
+/// What the verifier of a typed state has found out about a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Verified {
+    pub(crate) encoding: Encoding,
+    /// Whether the state was restored from a snapshot of the same version in another encoding.
+    pub(crate) is_converted: bool,
+}
+
+/// The encodings that a binary can exchange for each other without a new version.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Encoding {
+    /// bincode, or the only encoding of a state machine that works on bytes.
+    #[default]
+    Standard,
+    Cbor,
+    /// That of an overridden `save`.
+    Custom,
+}
+
+impl Verified {
+    /// Returns the result of a verifier. That of a wrapper contains the result of the state machine inside it.
+    pub(crate) fn of(decoded: &Decoded) -> Verified {
+        match decoded.0.downcast_ref::<Decoded>() {
+            Some(inner) => Verified::of(inner),
+            None => decoded.0.downcast_ref().copied().unwrap_or_default(),
+        }
+    }
+}

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
+pub(crate) use self::decoder::{Encoding, Verified};
 pub(crate) use self::panics::{CallError, catch_panic};
 pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
 use crate::application::access::Denial;
@@ -163,8 +164,8 @@ const SHORT_COMMAND: usize = 1024;
 ///   [deploy a fix](crate::guide::state_machine_reference#recover-from-a-poison-command). Report an invalid command in its result.
 /// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
 ///
-/// A `RaftNode` calls the methods one at a time, on a thread of their own. They may block: a slow state machine slows
-/// its clients down, and causes no election.
+/// A `RaftNode` calls the methods one at a time, and drops the state machine, outside of its task. They may block: a slow
+/// state machine slows its clients down, and causes no election.
 ///
 /// # Optional methods
 ///

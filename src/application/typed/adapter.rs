@@ -5,11 +5,12 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED};
-use super::{Replicated, depth};
+use super::format::is_cbor;
+use super::{Replicated, SnapshotFormat, depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::kv::{command_of_own, query_of_own};
 use crate::application::state_machine::{
-    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Verified,
 };
 use crate::base::codec;
 use crate::base::id::LogIndex;
@@ -33,6 +34,8 @@ const EARLIER_STACK: (usize, usize, usize) = (4096, 16 << 20, 1 << 30);
 pub struct Typed<T> {
     state: T,
     version: u16,
+    /// Whether the state comes from a snapshot in bincode, of a version for which this binary has chosen CBOR.
+    is_converted: bool,
 }
 
 impl<T: Replicated + Default> Default for Typed<T> {
@@ -45,7 +48,7 @@ impl<T: Replicated> Typed<T> {
     /// Wraps the initial state, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: T) -> Typed<T> {
-        Typed { state, version: 1 }
+        Typed { state, version: 1, is_converted: false }
     }
 
     /// Returns a reference to the wrapped state.
@@ -76,6 +79,17 @@ impl<T: Replicated> Typed<T> {
     pub fn query_of(query: &T::Query) -> Bytes {
         encoding::query::<T>(query, None)
             .expect("bincode can encode the query, which needs no `serde(flatten)`")
+    }
+
+    fn load(version: u16, snapshot: &[u8]) -> Result<Typed<T>, RestoreError> {
+        let is_converted = T::snapshot_format(version) == SnapshotFormat::Cbor && !is_cbor(snapshot);
+        Ok(Typed { state: T::load(version, snapshot)?, version, is_converted })
+    }
+
+    /// Takes over a state that was loaded, and leaves the previous one in its place.
+    fn install(&mut self, loaded: &mut Typed<T>) {
+        loaded.state.restored(&mut self.state);
+        core::mem::swap(self, loaded);
     }
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
@@ -229,7 +243,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn verifier(&self) -> Option<Decoder> {
-        self.decoder()
+        let is_converted = self.is_converted;
+        Some(Decoder::new(move |version, snapshot| {
+            Ok(Verified { encoding: round_trip::check::<T>(version, snapshot)?, is_converted })
+        }))
     }
 
     fn freeze(&self) -> Frozen {
@@ -238,11 +255,11 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        Some(Decoder::new(|version, snapshot| Ok(Typed { state: T::load(version, snapshot)?, version })))
+        Some(Decoder::new(Self::load))
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        decoded.swap(self)
+        decoded.value().map(|loaded| self.install(loaded)).is_some()
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
@@ -250,13 +267,15 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        match T::load(version, snapshot) {
-            Ok(state) => self.state = state,
+        match Self::load(version, snapshot) {
+            Ok(mut loaded) => self.install(&mut loaded),
             // A cluster that has left bincode because it cannot decode the state still has its initial snapshot.
-            Err(_) if codec::is_encoding_of(&self.state, snapshot) => {}
+            Err(_) if codec::is_encoding_of(&self.state, snapshot) => {
+                self.version = version;
+                self.is_converted = T::snapshot_format(version) == SnapshotFormat::Cbor;
+            }
             Err(error) => return Err(error),
         }
-        self.version = version;
         Ok(())
     }
 }

@@ -85,7 +85,7 @@ pub(super) fn decode_exactly<V: DeserializeOwned>(bytes: &[u8], depth: usize) ->
 }
 
 /// Checks that a node with the same type can decode a command or a query.
-#[cfg(feature = "quic-core")]
+#[cfg(feature = "quic-base")]
 pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
     value: &V,
     depth: usize,
@@ -94,7 +94,7 @@ pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
 }
 
 /// Decodes the answer to a typed command.
-#[cfg(any(test, feature = "quic-core"))]
+#[cfg(any(test, feature = "quic-base"))]
 pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<CommandResult<A>, CodecError> {
     codec::decode(answer)
 }

@@ -10,6 +10,19 @@ use crate::base::codec;
 /// unlikely to begin with three bytes by chance, and does not with six.
 const CBOR: [u8; 6] = [0xd9, 0xd9, 0xf7, 0xd9, 0xd9, 0xf7];
 
+/// Returns whether a snapshot is in CBOR.
+pub(super) fn is_cbor(snapshot: &[u8]) -> bool {
+    snapshot.starts_with(&CBOR)
+}
+
+/// Returns whether a snapshot is that of a state in [`SnapshotFormat::Cbor`], and not of some other value.
+pub(super) fn is_cbor_of(state: &impl Serialize, snapshot: &[u8]) -> bool {
+    let mut encoded = Vec::new();
+    snapshot
+        .strip_prefix(&CBOR)
+        .is_some_and(|rest| ciborium::into_writer(state, &mut encoded).is_ok() && encoded == rest)
+}
+
 /// The format of the snapshots of a [`Replicated`](super::Replicated) state.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]

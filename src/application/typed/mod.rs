@@ -2,9 +2,11 @@
 
 mod adapter;
 mod depth;
+mod digest;
 pub(crate) mod encoding;
 mod format;
 mod nulls;
+mod round_trip;
 
 use core::time::Duration;
 
@@ -52,7 +54,7 @@ use crate::base::id::LogIndex;
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let mut node = RaftNode::from_file("rivven/node.yaml", Typed::new(Counter(0))).await?;
+///     let node = RaftNode::from_file("rivven/node.yaml", Typed::new(Counter(0))).await?;
 ///     node.wait_ready().await?;
 ///     let total = node.client().typed::<Counter>().apply(&5).await?;
 ///     println!("the total is {total}");
@@ -207,6 +209,14 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Called when a client session ends. See [`StateMachine::session_ended`](crate::StateMachine::session_ended).
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
 
+    /// Called on a state that was loaded from a snapshot, just before it replaces `previous`.
+    ///
+    /// That happens when a node restarts, joins or has fallen far behind. Fields with `#[serde(skip)]` have their default
+    /// values now. Take the handles of this process from `previous`, and rebuild what is derived from the state: `apply` is
+    /// not called for the commands in the snapshot. Leave the replicated fields unchanged.
+    /// [The guide](crate::guide::embedding#act-on-committed-commands) has an example.
+    fn restored(&mut self, _previous: &mut Self) {}
+
     /// Applies a command that does not have the typed encoding. The default ignores it and returns an empty result.
     ///
     /// Implement this to migrate from a byte-level [`StateMachine`](crate::StateMachine) whose commands are still in the log.
@@ -230,6 +240,8 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     }
 
     /// Decodes a state that was [saved](Replicated::save) while `version` was active.
+    ///
+    /// A node also calls this to check its own snapshots, so side effects belong in [`restored`](Replicated::restored).
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Finds the one value that CBOR changes without an error: `Some` of a value that is encoded as null, as `None` is.
+//! Finds a value that CBOR changes although its encoding stays the same: `Some` of a value that is encoded as null, as `None` is.
 
 use serde::ser::{self, Serialize, Serializer};
 

@@ -1,11 +1,13 @@
 //! Tests of the typed adapter.
 
+use core::hash::BuildHasher as _;
+
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{CommandResult, TYPED, decode_done};
 use super::*;
 use crate::application::kv::own_command;
-use crate::application::state_machine::StateMachine;
+use crate::application::state_machine::{Encoding, StateMachine};
 
 /// A counter whose second version can be reset.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -180,4 +182,48 @@ fn cbor_rejects_the_values_that_it_would_load_as_none() {
     assert!(!encodes(&[Some(None::<u8>)]));
     assert!(!encodes(&Ok::<_, ()>((1, Some(())))));
     assert!(!encodes(&std::collections::BTreeMap::from([(1, Some(serde_json::Value::Null))])));
+}
+
+/// A state whose overridden `save` is in CBOR, and whose `load` may confuse the two amounts.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Books<const IS_CONFUSED: bool> {
+    balance: u64,
+    debt: u64,
+    rates: Rates,
+    /// Differs after each `load`, unless that is confused.
+    instance: u64,
+}
+
+#[expect(clippy::disallowed_types, reason = "the check has to tolerate the order of a `HashMap`")]
+type Rates = std::collections::HashMap<u8, (Option<i8>, String)>;
+
+impl<const IS_CONFUSED: bool> Replicated for Books<IS_CONFUSED> {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, (): ()) {}
+
+    fn query(&self, (): ()) {}
+
+    fn save(&self, _version: u16) -> Vec<u8> {
+        SnapshotFormat::Cbor.encode(&(self.balance, self.debt, &self.rates))
+    }
+
+    fn load(_version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
+        let (first, second, rates) = SnapshotFormat::Cbor.decode(snapshot)?;
+        let (balance, debt) = if IS_CONFUSED { (second, first) } else { (first, second) };
+        let instance = if IS_CONFUSED { 0 } else { Rates::new().hasher().hash_one(0) };
+        Ok(Books { balance, debt, rates, instance })
+    }
+}
+
+#[test]
+fn round_trip_tells_confused_fields_from_the_order_of_a_hash_map() {
+    let rates = (0..50).map(|key| (key, ((key > 9).then_some(-1), key.to_string()))).collect();
+    let snapshot = Books::<false> { balance: 100, debt: 0, rates, instance: 0 }.save(1);
+    assert_eq!(round_trip::check::<Books<false>>(1, &snapshot), Ok(Encoding::Custom));
+    assert!(round_trip::check::<Books<true>>(1, &snapshot).unwrap_err().0.contains("a different value"));
+    assert_eq!(round_trip::check::<Depth<true>>(1, &Depth::<true>::default().save(1)), Ok(Encoding::Cbor));
 }

@@ -9,6 +9,7 @@ use rivven_cluster::config::{DataState, NodeFile, NodeFileError, check_address, 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::StartError;
 use rivven_cluster::primitives::redact;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, SystemResolver};
 use rustix::fs::Access;
 use tokio::time::timeout;
@@ -42,6 +43,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     for line in file.effective().lines() {
         println!("{}", redact(line));
     }
+    for note in tiny_sizes(&file) {
+        eprintln!("note: {note}");
+    }
     let mut problems = 0;
     for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
         match found {
@@ -57,6 +61,22 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
         1 => Err(Failure("found 1 problem; see above".to_owned())),
         problems => Err(Failure(format!("found {problems} problems; see above"))),
     }
+}
+
+/// Describes the sizes that are valid, but so small that their unit is probably missing.
+fn tiny_sizes(file: &NodeFile) -> Vec<String> {
+    let limits = &file.settings.limits;
+    let sizes = [
+        ("raft.snapshot_bytes", limits.snapshot_bytes),
+        ("raft.retained_bytes", limits.retained_bytes),
+        ("limits.command_bytes_max", to_u64(limits.command_bytes_max)),
+        ("limits.reads_bytes_max", to_u64(limits.reads_bytes_max)),
+        ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
+        ("partitioning.scrub_bytes_per_s", file.scrub_rate.unwrap_or_default()),
+    ];
+    let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
+    tiny.map(|(key, bytes)| format!("{key} is only {bytes} bytes; write `{bytes}MiB` if you mean that"))
+        .collect()
 }
 
 /// Warns of what `check` would find in a new directory. A port may be freed, and a DNS record created, before the node runs.

@@ -113,7 +113,7 @@ const ALERTS: &[Alert] = &[
     ),
     critical(
         "RivvenCertificateExpires",
-        "rivven_certificate_expires_timestamp_seconds - time() < 6 * 3600",
+        "(rivven_certificate_expires_timestamp_seconds > 0) - time() < 6 * 3600",
         "0s",
         "The certificate of the node or its CA expires within six hours. After that, peers reject the node.",
         "Replace the certificate files. The node reloads them without a restart.",
@@ -253,7 +253,7 @@ const ALERTS: &[Alert] = &[
     ),
     warning(
         "RivvenCertificateNotRenewed",
-        "rivven_certificate_expires_timestamp_seconds - time() < 7 * 86400 and \
+        "(rivven_certificate_expires_timestamp_seconds > 0) - time() < 7 * 86400 and \
              increase(rivven_certificates_renewed_total[7d]) == 0",
         "1h",
         "The certificate of the node or its CA expires within seven days, and was not renewed in the last seven days.",

@@ -103,7 +103,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         // Opening the store can take long, and tolerates a crash at any point.
         _ = stops.next() => return Ok(()),
     };
-    let mut node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
+    let node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
         say(&format!("node {id} listens on {bind}"));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use rivven_cluster::config::parse_size;
 
 /// Splits a whole number from its unit.
 fn with_unit(text: &str) -> Option<(u64, &str)> {
@@ -12,6 +13,9 @@ fn with_unit(text: &str) -> Option<(u64, &str)> {
         text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
     Some((number.parse().ok()?, unit.trim_start()))
 }
+
+/// Longest duration, in seconds. It is as good as for ever, and overflows no deadline.
+const TWO_CENTURIES: u64 = 200 * 365 * 86_400;
 
 /// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -22,7 +26,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "d" => Some(number.saturating_mul(86_400)),
         _ => None,
     });
-    seconds.map(Duration::from_secs).ok_or_else(|| "use a time such as `30s`, `5m` or `1h`".to_owned())
+    let time = seconds.map(|seconds| Duration::from_secs(seconds.min(TWO_CENTURIES)));
+    time.ok_or_else(|| "use a time such as `30s`, `5m`, `1h` or `7d`".to_owned())
 }
 
 /// Parses a time from `MIN` to `MAX` seconds.
@@ -33,20 +38,9 @@ pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> R
         .ok_or_else(|| format!("{text} is not in {MIN}..={MAX} seconds"))
 }
 
-/// Parses a size. `MB` is a power of 1,000; `MiB`, `Mi` and `M` are powers of 1,024.
+/// Parses a size, as the file of a node does.
 pub fn size(text: &str) -> Result<u64, String> {
-    let bytes = with_unit(&text.to_ascii_lowercase()).and_then(|(number, unit)| {
-        if matches!(unit, "" | "b") {
-            return Some(number);
-        }
-        let mut prefixes = ["k", "m", "g", "t"].into_iter().zip(1..);
-        match prefixes.find_map(|(prefix, power)| Some((unit.strip_prefix(prefix)?, power)))? {
-            ("b", power) => number.checked_mul(1000_u64.pow(power)),
-            ("" | "i" | "ib", power) => number.checked_mul(1024_u64.pow(power)),
-            _ => None,
-        }
-    });
-    bytes.ok_or_else(|| "use a size such as `1000000`, `500MB` or `2GiB`".to_owned())
+    parse_size(text).ok_or_else(|| "use a size such as `1000000`, `500MB` or `2GiB`".to_owned())
 }
 
 /// Parses a path that is to be created, and warns if it looks like the standard output or the home directory.
@@ -80,6 +74,7 @@ mod tests {
         assert!(
             ["0", "8d", "5ms", "1.5h", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)
         );
+        assert_eq!(duration("99999999999999999d"), Ok(Duration::from_secs(TWO_CENTURIES)));
         assert_eq!(["7", "2kB", "2 KiB", "1G"].map(size), [Ok(7), Ok(2000), Ok(2048), Ok(1 << 30)]);
         assert!(["1,5G", "GB", "1X", "99999999999T"].map(size).iter().all(Result::is_err));
     }

@@ -92,7 +92,7 @@ impl AuditLog {
     }
 
     /// Logs the request of a peer without a certificate.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn stranger(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
         if let Some(suppressed) =
             self.admit(None, if result.is_ok() { Kind::Privileged } else { Kind::Refusal })
@@ -170,7 +170,7 @@ impl Source {
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
         Audited { source: self, request: "connect".into(), kind: Logged::Nothing }
             .write(Kind::Refusal, Err(reason));

@@ -22,7 +22,7 @@ pub enum Rejection {
     #[error("too many requests are in progress on this node; retry in a moment")]
     Busy,
     /// The command exceeds [`Limits::command_bytes_max`](crate::node::Limits::command_bytes_max). Send a smaller one.
-    #[error("the command has {length} bytes, which is larger than the limit of {limit} bytes")]
+    #[error("the command has {length} bytes, which is {}", excess(*limit))]
     TooLarge {
         /// Length of the command in bytes.
         length: u64,
@@ -136,4 +136,14 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
         (Some(leader), None) => format!("; send the request to node {leader}"),
         (None, _) => ", and no leader is known; retry in a moment".to_owned(),
     }
+}
+
+/// Describes the limit of a command. A client knows only that of a request, which is above the limit of any node.
+fn excess(limit: u64) -> String {
+    const NODE_LIMIT_MAX: u64 = 4 * 1024 * 1024;
+    if limit > NODE_LIMIT_MAX {
+        let default = crate::node::Limits::default().command_bytes_max;
+        return format!("more than fits into a request; the default limit of a node is {default} bytes");
+    }
+    format!("larger than the limit of {limit} bytes")
 }

@@ -19,7 +19,6 @@ use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::backup::data::{ExportRequest, ExportResult};
-use crate::node::protocol::job::StateDigest;
 use crate::partition::upkeep::UpkeepResult;
 
 pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
@@ -40,7 +39,8 @@ pub(super) enum Tagged {
     Executed {
         count: usize,
     },
-    Audited(Option<StateDigest>),
+    /// The hash of a state and its size.
+    Audited(Option<(u64, StateSize)>),
     /// A query on a frozen copy has no answer. With data, that is the error of a database.
     NoAnswer,
     AwaitApplied(LogIndex),
@@ -62,6 +62,14 @@ pub(super) enum Tagged {
     /// No longer in use. Release 0.1.3 rejects it.
     Reserved,
     Priority(u8),
+    AuditedWithoutHash(StateSize),
+}
+
+/// The length of an encoded state, and the size of its rows on disk, in bytes.
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct StateSize {
+    pub(super) length: usize,
+    pub(super) row_bytes: u64,
 }
 
 impl Tagged {

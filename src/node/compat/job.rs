@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 
-use super::envelope::{self, Tagged};
+use super::envelope::{self, StateSize, Tagged};
 use super::ids;
 use crate::base::id::NodeId;
 use crate::cluster_state::session::Proposal;
-use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
+use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
 use crate::node::{Caller, Input, Request};
 use crate::partition::metadata::{Command, PlanPart};
 
@@ -29,7 +29,14 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             FrozenOutcome::Failed(reason) => (job, with_data(Tagged::NoAnswer, reason.as_bytes())),
             FrozenOutcome::NotRun => (job, plain(Tagged::NoAnswer)),
         },
-        JobResult::Audited(digest) => (other, plain(Tagged::Audited(digest))),
+        JobResult::Audited(None) => (other, plain(Tagged::Audited(None))),
+        JobResult::Audited(Some(StateDigest { hash, length, row_bytes })) => {
+            let size = StateSize { length, row_bytes };
+            match hash {
+                Some(hash) => (other, plain(Tagged::Audited(Some((hash, size))))),
+                None => (other, plain(Tagged::AuditedWithoutHash(size))),
+            }
+        }
         JobResult::DatabaseMaintained { report, request } => {
             (other, with_data(Tagged::DatabaseMaintained(report), &request))
         }
@@ -83,10 +90,15 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
     }
     Some(match Tagged::decode(bytes)? {
         Tagged::Executed { count } => JobResult::Executed { count },
-        Tagged::Audited(digest) => JobResult::Audited(digest),
+        Tagged::Audited(found) => JobResult::Audited(found.map(|(hash, size)| digest(Some(hash), &size))),
+        Tagged::AuditedWithoutHash(size) => JobResult::Audited(Some(digest(None, &size))),
         Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun },
         _ => return None,
     })
+}
+
+fn digest(hash: Option<u64>, size: &StateSize) -> StateDigest {
+    StateDigest { hash, length: size.length, row_bytes: size.row_bytes }
 }
 
 /// In a replay, the bytes of a message are a hash.

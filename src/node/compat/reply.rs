@@ -33,7 +33,7 @@ impl Reply {
     }
 
     /// Decodes [`NodeReply::Exported`].
-    #[cfg(any(test, feature = "quic-core"))]
+    #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn exported(&self) -> Option<(crate::node::backup::data::ExportResult, bytes::Bytes)> {
         let Reply::Answer { answer, .. } = self else { return None };
         let (Tagged::Exported(_, result), data) = Tagged::decode_with_data(answer)? else { return None };

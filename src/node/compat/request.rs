@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::envelope::{self, Tagged};
 use super::exchange;
 use crate::application::access::Change;
+use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::Request;
 use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
 
@@ -59,6 +60,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::RoomIsBack
         | Tagged::Executed { .. }
         | Tagged::Audited(_)
+        | Tagged::AuditedWithoutHash(_)
         | Tagged::NoAnswer
         | Tagged::DatabaseMaintained(_)
         | Tagged::PieceRead(_)
@@ -104,6 +106,15 @@ impl Request {
     #[must_use]
     pub fn is_export(&self) -> bool {
         matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
+    }
+
+    /// Returns whether this request changes the access policy or a join token.
+    pub(crate) fn changes_access(&self) -> bool {
+        let Request::QueryStale { query } = self else { return false };
+        matches!(
+            Tagged::decode(query),
+            Some(Tagged::ChangePolicy(_) | Tagged::Enroll(EnrollmentRequest::Change(_)))
+        )
     }
 
     /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.

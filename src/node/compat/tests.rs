@@ -271,7 +271,7 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ("frozen-panic", frozen(FrozenOutcome::Panicked("boom".to_owned()))),
         ("frozen-failure", frozen(FrozenOutcome::Failed("broken".to_owned()))),
         ("frozen-not-run", frozen(FrozenOutcome::NotRun)),
-        ("audited", JobResult::Audited(Some(StateDigest { hash: 11, length: 12, row_bytes: 13 }))),
+        ("audited", JobResult::Audited(Some(StateDigest { hash: Some(11), length: 12, row_bytes: 13 }))),
         ("database-checked", JobResult::DatabaseMaintained { report, request: "request".into() }),
         ("piece-read", JobResult::PieceRead { to: id(2), piece: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),

@@ -13,6 +13,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::state_hash;
 use crate::application::state_machine::RestoreError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::base::id::{LogIndex, NodeId};
@@ -112,15 +113,15 @@ impl Audits {
     /// Begins the job that hashes a copy of the state at the last applied entry.
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
         self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
-        let version = cx.cluster_state.version();
+        let (version, level) = (cx.cluster_state.version(), cx.metadata().feature_level());
         let hash = move || {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;
-            read_back::verify(verifier, version, &state)?;
+            let verified = read_back::verify(verifier, version, &state)?;
             let (of_rows, size) =
                 rows.map_or(Ok((0, 0)), |hash| hash()).map_err(|error| RestoreError(error.message))?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: xxh3_64(&state) ^ of_rows,
+                hash: state_hash::of(xxh3_64(&state) ^ of_rows, verified, level),
                 length: state.len(),
                 row_bytes: size,
             })
@@ -133,7 +134,7 @@ impl Audits {
     pub(in crate::node) fn end(&mut self, cx: &mut Context, found: Option<StateDigest>) -> Option<LogIndex> {
         let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
         audit.is_running = false;
-        audit.ours = found.map(|digest| digest.hash);
+        audit.ours = found.and_then(|digest| digest.hash);
         let at = audit.at;
         if let Some(digest) = found {
             self.rows = digest.row_bytes;
@@ -150,10 +151,10 @@ impl Audits {
     }
 
     /// Returns the last audit, if a leader has found another hash than this node.
-    pub(in crate::node) fn mismatch(&self) -> Option<(LogIndex, Claim)> {
+    pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
         let audit = self.last?;
         let (ours, claim) = audit.ours.zip(audit.theirs)?;
-        (ours != claim.2).then_some((audit.at, claim))
+        state_hash::differ(ours, claim.2, cx.metadata().feature_level()).then_some((audit.at, claim))
     }
 }
 

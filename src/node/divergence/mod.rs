@@ -2,3 +2,4 @@
 
 pub(super) mod audits;
 pub(super) mod comparison;
+pub(super) mod state_hash;

@@ -13,6 +13,7 @@ use crate::base::effort;
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
+use crate::node::divergence::state_hash;
 use crate::node::snapshots::read_back;
 
 /// Changes the state. The error is the message of a failure, after which the state is undefined.
@@ -91,6 +92,7 @@ pub(in crate::node) fn grows(machine: &impl StateMachine, command: &[u8]) -> boo
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct HashOptions {
     pub(in crate::node) version: u16,
+    pub(in crate::node) feature_level: u16,
     /// Size up to which the state is hashed, in bytes.
     pub(in crate::node) bytes_max: usize,
     /// Whether it is encoded if the state machine says that it is small.
@@ -108,7 +110,7 @@ pub(in crate::node) struct HashOutcome {
 }
 
 pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: HashOptions) -> HashOutcome {
-    let HashOptions { version, bytes_max, if_small, if_unknown } = hash_options;
+    let HashOptions { version, feature_level, bytes_max, if_small, if_unknown } = hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
     let mut length = None;
     if !is_large.map_or(if_unknown, |is_large| if_small && !is_large) {
@@ -121,7 +123,8 @@ pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: Has
             return Ok(None);
         }
         // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
-        read_back::verify(verifier(machine), version, &state).map(|()| Some(xxh3_64(&state)))
+        let verified = read_back::verify(verifier(machine), version, &state)?;
+        Ok(state_hash::of(xxh3_64(&state), verified, feature_level))
     });
     HashOutcome { length, hash }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
-use super::loan::{Lend, ReturnSlot, lend};
+use super::loan::{Lend, Release, ReturnSlot, lend, release};
 use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::CallError;
@@ -35,8 +35,11 @@ pub(in crate::node) struct Host<S> {
     machine: OnceCell<S>,
     return_slot: Arc<ReturnSlot<S>>,
     lend: Option<Lend<S>>,
+    release: Option<Release<S>>,
     /// It stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
+    /// The initial state, from before the state machine was first lent. The error is the message of a panic.
+    initial_state: Option<Result<Bytes, CallError>>,
     /// Whether the pending task has been handed out.
     is_taken: bool,
     results: Results,
@@ -55,7 +58,9 @@ impl<S> Host<S> {
             machine: machine.into(),
             return_slot: Arc::default(),
             lend: None,
+            release: None,
             authorizer: OnceCell::new(),
+            initial_state: None,
             is_taken: false,
             results: Results::default(),
             has_changed: false,
@@ -73,6 +78,21 @@ impl<S> Host<S> {
     pub(in crate::node) fn get_mut(&mut self) -> &mut S {
         self.get();
         self.machine.get_mut().expect("it has just been taken back")
+    }
+
+    pub(in crate::node) fn allow_release(&mut self)
+    where
+        S: Send + 'static,
+    {
+        self.release = Some(release);
+    }
+
+    /// Returns the work that drops the state machine, and `copies` of its state. Nothing may call it afterwards.
+    #[cfg(feature = "driver-core")]
+    pub(in crate::node) fn release(&mut self, copies: impl Send + 'static) -> Option<Work> {
+        let release = self.release.take()?;
+        let others = Box::new((copies, core::mem::take(&mut self.results), self.authorizer.take()));
+        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), others))
     }
 }
 
@@ -106,6 +126,15 @@ impl<S: StateMachine> Host<S> {
     {
         self.authorizer();
         self.lend = Some(lend);
+    }
+
+    /// Encodes the state now, because a node that bootstraps a cluster cannot wait for a job.
+    pub(in crate::node) fn prepare_initial_state(&mut self) {
+        self.initial_state = Some(catch_panic(|| self.get().snapshot()));
+    }
+
+    pub(in crate::node) fn forget_initial_state(&mut self) {
+        self.initial_state = None;
     }
 
     pub(in crate::node) fn may_lend(&self) -> bool {
@@ -233,7 +262,10 @@ impl<S: StateMachine> Host<S> {
     /// Returns the first state of a new cluster.
     pub(in crate::node) fn initial_state(&self) -> Bytes {
         self.is_in_call.set(true);
-        let state = self.get().snapshot();
+        let state = match &self.initial_state {
+            Some(prepared) => prepared.clone().unwrap_or_else(|panic| panic!("{panic}")),
+            None => self.get().snapshot(),
+        };
         self.is_in_call.set(false);
         self.tap.initial_state(&state);
         state

@@ -69,3 +69,19 @@ pub(super) fn lend<S: StateMachine + Send + 'static>(
         JobResult::Executed { count }
     })
 }
+
+/// The type of [`release`].
+pub(super) type Release<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
+
+/// Returns the work that drops a state machine after `others`. If a job still has it, the later of the two drops it.
+pub(super) fn release<S: Send + 'static>(
+    machine: Option<S>,
+    return_slot: Arc<ReturnSlot<S>>,
+    others: Box<dyn Send>,
+) -> Work {
+    let done = JobResult::Executed { count: 0 };
+    Work::with_state_machine(done.clone(), move |_| {
+        drop((others, return_slot, machine));
+        done
+    })
+}

@@ -202,15 +202,19 @@ impl Executor {
         FROZEN_MAX.saturating_sub(self.frozen.len())
     }
 
-    /// Registers a query on a frozen copy. Returns the number of its job, unless too many are running.
-    pub(super) fn begin_frozen(&mut self, id: RequestId, applied: LogIndex) -> Option<JobId> {
-        if self.frozen.len() >= FROZEN_MAX {
-            return None;
-        }
+    /// Returns the number for the job of the next frozen copy.
+    pub(super) fn next_frozen(&mut self) -> JobId {
         self.last_frozen += 1;
-        let job = JobId::new(self.last_frozen);
+        JobId::new(self.last_frozen)
+    }
+
+    /// Registers a query on a frozen copy. Returns `false` if too many are running.
+    pub(super) fn begin_frozen(&mut self, job: JobId, id: RequestId, applied: LogIndex) -> bool {
+        if self.frozen.len() >= FROZEN_MAX {
+            return false;
+        }
         self.frozen.insert(job, (id, applied));
-        Some(job)
+        true
     }
 
     /// Returns the caller of a query on a frozen copy that has ended, and the index of the copy.

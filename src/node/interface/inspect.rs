@@ -57,6 +57,12 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Returns the nodes to which this node has a connection, and this node itself.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn connected_nodes(&self) -> std::collections::BTreeSet<crate::base::id::NodeId> {
+        self.cx.links.reached().into_iter().chain([self.cx.config.id]).collect()
+    }
+
     /// Returns whether this node is the leader and has committed an entry in its term.
     ///
     /// The term is then durable and no other node can ever lead in it, so it can serve as a fencing token.

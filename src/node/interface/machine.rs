@@ -130,6 +130,12 @@ enum Phase {
 }
 
 impl<S: StateMachine> NodeMachine<S> {
+    /// See [`Node::release_state_machine`].
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
+        self.node.release_state_machine()
+    }
+
     /// Starts a node from the state that its store has [recovered](crate::node::Storage::recover), at time `now`.
     ///
     /// The arguments are those of [`Node::start`]. The state machine runs in [jobs](NodeJob), unless it

@@ -65,9 +65,10 @@ pub(crate) enum FrozenOutcome {
 }
 
 /// The hash and the size of a state.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct StateDigest {
-    pub(crate) hash: u64,
+    /// `None` if it cannot be compared with that of another node.
+    pub(crate) hash: Option<u64>,
     /// Length of its encoding in bytes.
     pub(crate) length: usize,
     /// Size of its rows on disk in bytes.

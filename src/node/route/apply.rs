@@ -217,20 +217,20 @@ impl<S: StateMachine> Node<S> {
         let Node { cx, state, .. } = self;
         let Some(at) = state.audits.end(cx, found) else { return };
         match found {
-            Some(StateDigest { hash, .. }) => {
+            Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 crate::node::divergence::comparison::publish(cx, &state.binary_versions, at, hashes);
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
-            None => {}
+            Some(_) | None => {}
         }
     }
 
     /// Audits -> comparison: reports a large state that differs from the leader's.
     fn report_audit(&mut self) {
         let Node { cx, state, .. } = self;
-        if let Some((at, (leader, versions, _))) = state.audits.mismatch() {
+        if let Some((at, (leader, versions, _))) = state.audits.mismatch(cx) {
             state.comparison.report(cx, &state.binary_versions, leader, versions, None, at);
         }
     }

@@ -29,23 +29,32 @@ impl<S: StateMachine> Node<S> {
     /// [`uses_state_machine`](crate::node::BackgroundJob::uses_state_machine) is `true`, preferably on one thread that it keeps. There is at most one at a
     /// time. The leader admits commands only as fast as they are applied.
     ///
-    /// This has no effect if the state machine [runs inline](StateMachine::runs_inline).
+    /// This call itself may call the state machine. There are no such jobs if that [runs inline](StateMachine::runs_inline).
     pub fn offload(&mut self)
     where
         S: Send + 'static,
     {
+        self.host.allow_release();
         if !self.host.get().runs_inline() {
             self.defer_calls();
             self.host.allow_lending();
         }
     }
 
+    /// Returns the job that drops the state machine, if [`offload`](Node::offload) was called. The node is unusable afterwards.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
+        let work = self.host.release(core::mem::take(&mut self.cx.jobs))?;
+        Some(crate::node::BackgroundJob::new(self.cx.config.id, work))
+    }
+
     /// Like [`offload`](Node::offload), for a driver that carries out the tasks with [`execute`](Node::execute).
     #[doc(hidden)]
     pub fn defer_calls(&mut self) {
         self.cx.is_offloaded = true;
-        if let Some(raft) = &mut self.cx.raft {
-            raft.let_caller_read();
+        match &mut self.cx.raft {
+            Some(raft) => raft.let_caller_read(),
+            None => self.host.prepare_initial_state(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::time::{Instant, sleep};
 
+use super::lifecycle::Stage;
 use crate::application::kv::TRANSACTIONS;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::session::Proposal;
@@ -106,9 +107,10 @@ impl Client {
         if to.is_some() && self.members().await?.leader == to {
             return Ok(to);
         }
-        let leader = match self.carry_out(|| Request::HandOver { to }).await? {
+        let client = self.begin_operation().await?;
+        let leader = match client.carry_out(|| Request::HandOver { to }).await? {
             // The leader has stepped down without hearing of a successor.
-            Reply::HandedOver { leader: None } => self.members().await?.leader,
+            Reply::HandedOver { leader: None } => client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
             other => return Err(ClientError::unexpected(&other)),
         };
@@ -128,13 +130,13 @@ impl Client {
         request: impl Fn() -> Request + Sync,
         is_done: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
-        let deadline = Instant::now() + self.patience();
+        let (client, deadline) = (self.begin_operation().await?, Instant::now() + self.patience());
         loop {
-            let before = self.members().await?;
+            let before = client.members().await?;
             if is_done(&before) {
                 return Ok(before);
             }
-            let refused = match self.carry_out(&request).await {
+            let refused = match client.carry_out(&request).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
@@ -149,7 +151,7 @@ impl Client {
                         | Rejection::OnlyCopy(_)
                 )
             );
-            let now = self.members().await?;
+            let now = client.members().await?;
             match refused {
                 _ if is_done(&now) => return Ok(now),
                 Some(rejection) if !passes || Instant::now() >= deadline => return Err(rejection.into()),
@@ -168,6 +170,7 @@ impl Client {
     ///
     /// Fails like [`Client::raise_feature_level_to`].
     pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
+        self.refuse_from(Stage::Stopping).await?;
         if self.shared.has_transactions.load(Ordering::Relaxed) {
             return Ok(());
         }

@@ -1,16 +1,16 @@
-//! Creates, configures and closes a [`Client`].
+//! Creates and configures a [`Client`].
 
+use core::time::Duration;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use quinn::VarInt;
 use tokio::sync::Semaphore;
 
 use super::connections::Connections;
+use super::lifecycle::Lifecycle;
 use super::simulated::SimulatedTransport;
-use super::{Client, ClientConfig, LocalNode, OWN_REQUESTS_MAX, Shared, Wire};
+use super::{Client, ClientConfig, LocalNode, OWN_REQUESTS_MAX, Shared, TIMEOUT_MAX, Wire};
 use crate::base::id::PeerName;
-use crate::base::primitives::to_usize;
 use crate::base::rng::Seed;
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
@@ -38,7 +38,7 @@ impl Client {
         let (endpoint, renewable) = endpoint::open(environment, credentials, &EndpointRole::Client)?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
-        let connections = Connections::new(endpoint, credentials.identity().cluster.clone());
+        let connections = Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials);
         Ok(Client::over(Wire::Quic(connections), renewal, config, environment.entropy))
     }
 
@@ -60,18 +60,18 @@ impl Client {
             own_node: OnceLock::new(),
             has_transactions: AtomicBool::new(false),
             has_map: AtomicBool::new(false),
-            #[cfg(feature = "config")]
+            #[cfg(feature = "config-base")]
             tasks: Mutex::default(),
             wire,
             renewal,
             clock: TokioClock::start(),
-            patience: config.timeout,
             nodes: Mutex::new(Nodes::new(config.addresses)),
             discovers_at: 0.into(),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
-            proposals: Semaphore::new(to_usize(super::PROPOSALS)),
+            lifecycle: Lifecycle::default(),
         };
-        Client { shared: Arc::new(shared), namespace: Namespace::default() }
+        let patience = config.timeout.min(TIMEOUT_MAX);
+        Client { shared: Arc::new(shared), namespace: Namespace::default(), patience, operation: None }
     }
 
     /// Returns a client that adds `prefix`, such as `shop/`, to all of its keys.
@@ -84,19 +84,15 @@ impl Client {
     #[must_use]
     #[doc(alias("namespace", "chroot"))]
     pub fn with_prefix(&self, prefix: &str) -> Client {
-        Client { shared: Arc::clone(&self.shared), namespace: self.namespace.within(prefix) }
+        Client { namespace: self.namespace.within(prefix), ..self.clone() }
     }
 
-    /// Closes the connections of this client and all of its clones.
+    /// Returns a client with another [timeout](ClientConfig::timeout), for example for long queries.
     ///
-    /// The outcome of requests in flight is unknown. The client cannot connect again.
-    pub fn close(&self) {
-        match &self.shared.wire {
-            Wire::Quic(connections) => {
-                connections.endpoint.close(VarInt::from_u32(0), b"the client was closed")
-            }
-            Wire::Simulated(transport, _) => transport.close(),
-        }
+    /// Both clients share their connections, and shut down together.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        Client { patience: timeout.min(TIMEOUT_MAX), ..self.clone() }
     }
 
     /// Returns a handle that replaces the client's certificate for new connections.

@@ -5,18 +5,21 @@
 //! separate streams and never delay a write. Exchanges of records have a stream for each direction, with a low priority.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
+use quinn::{AsyncUdpSocket, VarInt};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::request_stream::RequestStream;
-use crate::application::access::CertificateId;
+use crate::application::access::{CertificateId, Sender};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::lock;
 use crate::client::Failure;
 use crate::node::protocol::request::Direction;
 use crate::node::{Caller, Members, Request};
+use crate::quic::Credentials;
+use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::trust::sender_of;
@@ -25,6 +28,9 @@ use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
 /// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
 /// streams in all.
 const LONG_POLL_STREAMS_MAX: usize = 3;
+
+/// Reason for the failure of an attempt of a closed client.
+pub(super) const CLOSED: &str = "the client was closed";
 
 /// The kinds of requests that have streams of their own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -47,7 +53,11 @@ impl Traffic {
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
-    pub(super) endpoint: Endpoint,
+    /// `None` once closed, so that a client that outlives its node has no socket and no task.
+    endpoint: Mutex<Option<Endpoint>>,
+    socket: Weak<dyn AsyncUdpSocket>,
+    /// The credentials with which the client was opened.
+    initial: Credentials,
     pub(super) cluster: ClusterName,
     node_connections: Mutex<BTreeMap<PeerName, Slot>>,
     /// Reason of the last failed dial of each address that was not reached since.
@@ -108,8 +118,40 @@ impl From<DialError> for Failure {
 }
 
 impl Connections {
-    pub(super) fn new(endpoint: Endpoint, cluster: ClusterName) -> Connections {
-        Connections { endpoint, cluster, node_connections: Mutex::default(), failures: Arc::default() }
+    pub(super) fn new(
+        endpoint: Endpoint,
+        socket: Weak<dyn AsyncUdpSocket>,
+        credentials: &Credentials,
+    ) -> Connections {
+        Connections {
+            endpoint: Mutex::new(Some(endpoint)),
+            socket,
+            initial: credentials.clone(),
+            cluster: credentials.identity().cluster.clone(),
+            node_connections: Mutex::default(),
+            failures: Arc::default(),
+        }
+    }
+
+    /// Returns the endpoint, unless it is closed.
+    pub(super) fn endpoint(&self) -> Option<Endpoint> {
+        lock(&self.endpoint).clone()
+    }
+
+    pub(super) fn sender(&self) -> Sender {
+        lock(&self.endpoint).as_ref().map_or_else(|| self.initial.sender(), Endpoint::sender)
+    }
+
+    pub(super) fn credentials(&self) -> Credentials {
+        lock(&self.endpoint).as_ref().map_or_else(|| self.initial.clone(), Endpoint::credentials)
+    }
+
+    /// Closes all connections. Only the first call returns the endpoint.
+    pub(super) fn close(&self) -> Option<ClosedEndpoint> {
+        let endpoint = lock(&self.endpoint).take()?;
+        endpoint.close(VarInt::from_u32(0), CLOSED.as_bytes());
+        lock(&self.node_connections).clear();
+        Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
 
     /// Returns a stream for a request to this address, unless there is no connection by `connected_by`.
@@ -158,7 +200,7 @@ impl Connections {
 
     /// Returns the certificate that the node at this address presents to a new connection.
     pub(super) async fn certificate_at(&self, address: &PeerName) -> Option<CertificateId> {
-        let connection = dial(&self.endpoint, address, &self.cluster).await.ok()?;
+        let connection = dial(&self.endpoint()?, address, &self.cluster).await.ok()?;
         sender_of(&connection)?.certificate
     }
 
@@ -184,7 +226,8 @@ impl Connections {
         {
             return Err(dial_error.clone().into());
         }
-        let connecting = connect(self.endpoint.clone(), address.clone(), self.cluster.clone());
+        let endpoint = self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?;
+        let connecting = connect(endpoint, address.clone(), self.cluster.clone());
         let (failures, address) = (Arc::clone(&self.failures), address.clone());
         let connecting = tokio::spawn(async move {
             let connected = connecting.await;

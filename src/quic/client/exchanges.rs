@@ -72,8 +72,8 @@ impl Exchanges {
             let channel = Channel::new(direction, self.client.stream("exchanges"));
             let state = Mutex::new(State { channel, callers: BTreeMap::new(), progressed: None });
             let link = Arc::new(Link { state, wakes_task: Notify::new() });
-            let task = self.runtime.spawn(Arc::clone(&link).run(self.client.clone(), address.clone()));
-            (link, task.abort_handle())
+            let run = Arc::clone(&link).run(self.client.clone(), address.clone());
+            (link, self.client.spawn(&self.runtime, run))
         };
         Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).0)
     }

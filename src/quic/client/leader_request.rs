@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::connections::CLOSED;
 use super::exchanges::Ticket;
+use super::lifecycle::Stage;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::time;
 use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Unanswered};
@@ -103,6 +105,10 @@ impl LeaderRequest {
     }
 
     fn attempt(&mut self, target: &Target) {
+        if target.partitions.client().has_reached(Stage::Stopping) {
+            let result = self.call.not_sent(ClientError::Closed.into()).map(Err);
+            return self.continue_with(None, result);
+        }
         if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
             return self.state = State::Ended(None, Err(unanswered));
         }
@@ -178,7 +184,10 @@ impl LeaderRequest {
                     continue;
                 }
             };
-            if let Ok(outcome) = timeout_at(deadline.min(self.checks_at), &mut *ticket).await {
+            if let Ok(outcome) =
+                timeout_at(deadline.min(self.checks_at), client.unless_closed(&mut *ticket)).await
+            {
+                let outcome = outcome.unwrap_or_else(|_| withdrawn(ticket, CLOSED));
                 self.answered(outcome);
                 continue;
             }
@@ -196,8 +205,8 @@ impl LeaderRequest {
             {
                 return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
             }
-            let failure = if ticket.withdraw() { Failure::NotSent } else { Failure::Lost };
-            self.answered((None, Err(failure(why.to_owned()))));
+            let outcome = withdrawn(ticket, why);
+            self.answered(outcome);
         }
     }
 
@@ -211,4 +220,10 @@ impl LeaderRequest {
         let State::Ended(cluster, result) = self.state else { unreachable!("the request has ended") };
         RequestOutcome { route: self.route, cluster, result }
     }
+}
+
+/// Ends an attempt that has no answer, and returns its outcome.
+fn withdrawn(ticket: &mut Ticket, why: &str) -> Outcome {
+    let failure = if ticket.withdraw() { Failure::NotSent } else { Failure::Lost };
+    (None, Err(failure(why.to_owned())))
 }

@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
+use super::lifecycle::Stage;
 use crate::node::Rejection;
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
@@ -37,7 +38,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// The client renews an idle lease after a quarter of its lifetime. It considers the lease lost when 90% of the
 /// lifetime has passed since it sent the last acknowledged renewal or command, which is before the cluster expires it. It
-/// is also lost as soon as a renewal fails because the client's certificate is revoked or no longer valid.
+/// is also lost as soon as a renewal fails because the client's certificate is revoked or no longer valid, and when
+/// the client [shuts down](Client::shutdown).
 /// [`lost`](Self::lost) then completes, and you must stop the work that the lease protects. A lost lease never
 /// recovers; create a new one.
 ///
@@ -114,9 +116,9 @@ impl Client {
             session = self.open_session(lifetime).await?;
         }
         let stopped = Signal::new(false);
-        let task = tokio::spawn(renew(session.clone(), stopped.set_on_drop(true)));
-        let shared =
-            Shared { renewal: task.abort_handle(), places: AtomicU64::new(0), runtime: Handle::current() };
+        let runtime = Handle::current();
+        let renewal = self.spawn(&runtime, renew(session.clone(), stopped.set_on_drop(true)));
+        let shared = Shared { renewal, places: AtomicU64::new(0), runtime };
         let session = session.ending_when_dropped();
         Ok(Lease { session, stopped, place: None, patience: None, shared: Arc::new(shared) })
     }
@@ -201,6 +203,11 @@ impl Lease {
     /// Returns how long the lease remains valid without another renewal, or `None` if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
+        self.valid_for().filter(|_| !self.session.client().has_reached(Stage::Draining))
+    }
+
+    /// Returns the same, but ignores a shutdown.
+    fn valid_for(&self) -> Option<Duration> {
         if self.place.as_ref().is_some_and(Signal::get) {
             return None;
         }
@@ -213,7 +220,16 @@ impl Lease {
     /// Run the protected work in a `tokio::select!` with this future, so that the work is cancelled. This method is
     /// cancel safe.
     pub async fn lost(&self) {
-        while let Some(remaining) = self.remaining() {
+        tokio::select! {
+            biased;
+            () = self.session.client().reached(Stage::Draining) => {}
+            () = self.expired() => {}
+        }
+    }
+
+    /// Waits until the lease is lost or ended, but ignores a drain.
+    pub(super) async fn expired(&self) {
+        while let Some(remaining) = self.valid_for() {
             tokio::select! {
                 biased;
                 () = sleep(remaining) => {}

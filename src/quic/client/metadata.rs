@@ -1,5 +1,6 @@
 //! Requests that fetch, watch and change the partition metadata.
 
+use super::Kind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::Proposal;
@@ -80,7 +81,7 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
         let until = self.now() + self.patience();
-        match self.carry_out_until(until, &|| Request::FollowMetadata { after }, true).await {
+        match self.carry_out_until(until, &|| Request::FollowMetadata { after }, Kind::LongPoll).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
             Ok((other, _)) => Err(ClientError::unexpected(&other)),
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),

@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::lease::Lease;
+use super::lifecycle::Stage;
 use super::session::PAUSE;
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
@@ -35,7 +36,8 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 /// A guard for a distributed lock, a leadership, a semaphore permit, a barrier or a service registration.
 ///
 /// [`Client::lock`] and the methods of [`Lease`] return it. Call [`release`](Self::release) to release the lock and
-/// wait for the commit. Dropping the guard, on any thread, releases the lock in the background.
+/// wait for the commit. Dropping the guard, on any thread, releases the lock in the background. A
+/// [shutdown](Client::shutdown) waits for that.
 ///
 /// Unlike a local mutex, a distributed lock can be lost while you hold the guard: its lease can expire, or an operator
 /// can delete its key. Run the protected work in a `tokio::select!` with [`lost`](Self::lost).
@@ -208,13 +210,9 @@ impl Drop for QueueKeyGuard {
         }
         let (lease, place) = (self.lease.clone(), self.place.clone());
         // This task keeps the lease alive, so it must retry until the key is removed, the lease is lost, or that is denied.
-        self.lease.runtime().spawn(async move {
+        self.lease.session().client().spawn_release(self.lease.runtime(), async move {
             while let Err(error) = lease.session().leave(place.clone(), false).await
-                && !matches!(
-                    lease.session().client().denied_if_refused(error),
-                    ClientError::Rejected(Rejection::Denied(_))
-                )
-                && lease.remaining().is_some()
+                && lease.session().retries_release(error)
             {
                 sleep(PAUSE).await;
             }
@@ -312,6 +310,7 @@ impl Lease {
         value: Option<Bytes>,
     ) -> Result<LockGuard, ClientError> {
         let (session, number) = (self.session(), self.next_place());
+        session.client().refuse_from(Stage::Draining).await?;
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut taken = QueueKeyGuard { lease: self.clone(), place, is_released: false };
@@ -324,12 +323,15 @@ impl Lease {
         let token = tokio::select! {
             biased;
             token = continues => token.map_err(of_lease)?,
-            () = self.lost() => return Err(ClientError::LeaseLost),
+            () = self.lost() => {
+                session.client().refuse_from(Stage::Draining).await?;
+                return Err(ClientError::LeaseLost);
+            }
         };
         let gone = Signal::new(false);
         let holding = Holding::new(taken.place.key().clone(), token);
-        let follower =
-            self.runtime().spawn(follow_key(session.client().clone(), holding, gone.clone())).abort_handle();
+        let client = session.client();
+        let follower = client.spawn(self.runtime(), follow_key(client.clone(), holding, gone.clone()));
         Ok(LockGuard { lease: self.with_place(gone), taken, token, follower })
     }
 

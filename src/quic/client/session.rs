@@ -8,14 +8,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
-use super::committed;
+use super::lifecycle::{Pending, Stage};
+use super::{Kind, committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_length};
 use crate::cluster_state::session::{Proposal, Ticket};
-use crate::node::{Reply, Request};
+use crate::node::{Rejection, Reply, Request};
 use crate::quic::Client;
 
 /// Delay before a failed request is repeated.
@@ -61,27 +62,52 @@ pub struct ClientSession {
     turn: Arc<AsyncMutex<()>>,
     /// Notified when a command has completed.
     freed: Arc<Notify>,
+    /// Whether the commands of this clone release something, so that a draining client still sends them.
+    is_releasing: bool,
 }
 
 /// Ends a session in the background when it is dropped, on whatever thread.
 struct SessionGuard {
     session: ClientSession,
     runtime: Handle,
+    _lease: Pending,
 }
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         let session = self.session.clone();
-        // If this fails, the session ends when its lifetime has passed.
-        self.runtime.spawn(async move { drop(session.end().await) });
+        self.session.client.spawn_release(&self.runtime, async move {
+            while let Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) =
+                session.end().await
+                && session.retries_release(error)
+            {
+                sleep(PAUSE).await;
+            }
+        });
     }
 }
 
 impl ClientSession {
     /// Returns the session with a guard that ends it.
     pub(super) fn ending_when_dropped(self) -> ClientSession {
-        let ending = SessionGuard { session: self.clone(), runtime: Handle::current() };
+        let _lease = self.client.shared.lifecycle.leases.begin();
+        let ending = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease };
         ClientSession { ending: Some(Arc::new(ending)), ..self }
+    }
+
+    /// Returns a clone whose commands a draining client still sends.
+    pub(super) fn releasing(&self) -> ClientSession {
+        ClientSession { is_releasing: true, ..self.clone() }
+    }
+
+    /// Returns whether a release in the background is retried after an error. An expired session releases everything.
+    pub(super) fn retries_release(&self, error: ClientError) -> bool {
+        let error = self.client.denied_if_refused(error);
+        !matches!(error, ClientError::Closed | ClientError::Rejected(Rejection::Denied(_))) && self.is_valid()
+    }
+
+    fn is_valid(&self) -> bool {
+        self.time().until().is_some_and(|until| self.client.now() < until)
     }
 
     /// Ends the session, which deletes its ephemeral keys. Later commands in the session fail.
@@ -93,6 +119,8 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
+        let _release = self.client.begin_release();
+        self.client.refuse_from(Stage::Stopping).await?;
         if lock(&self.numbers).is_finished() {
             return Ok(());
         }
@@ -143,6 +171,8 @@ impl ClientSession {
     }
 
     async fn propose_any(&self, command: Bytes) -> Result<Committed, ClientError> {
+        let _write =
+            if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
         let (mut is_again, mut until) = (false, None);
         loop {
             let number = self.begin(is_again).await?;
@@ -166,7 +196,7 @@ impl ClientSession {
             let ticket = lock(&self.numbers).ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
-        let (reply, call) = self.client.carry_out_until(until, &request, false).await?;
+        let (reply, call) = self.client.carry_out_until(until, &request, Kind::Admitted).await?;
         lock(&self.numbers).answered(self.client.now(), number, reply, &call)
     }
 
@@ -186,6 +216,8 @@ impl ClientSession {
     /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits`, a barrier participant then
     /// waits until the others have left. Returns whether the entry still existed.
     pub(super) async fn leave(&self, mut place: Place, waits: bool) -> Result<bool, ClientError> {
+        self.client.refuse_from(Stage::Stopping).await?;
+        let session = self.releasing();
         place.leave(&lock(&self.numbers));
         let removal = loop {
             let freed = self.freed.notified();
@@ -195,14 +227,20 @@ impl ClientSession {
                 None => freed.await,
             }
         };
-        let done = match self.execute(&removal).await {
+        let done = match session.execute(&removal).await {
             Err(ClientError::SessionExpired) => return Ok(false),
             done => done?,
         };
         let was_there = place.removed(&done, waits).is_ok();
-        let followed = self.follow(&mut place, None).await;
-        // Without a wait, what is left is only to tidy up.
-        if waits { followed.map(|()| was_there) } else { Ok(was_there) }
+        match session.follow(&mut place, None).await {
+            Err(ClientError::Closed) if waits => Err(ClientError::Unknown(
+                "the participant has left the barrier, but its client was closed before the others had"
+                    .to_owned(),
+            )),
+            Err(error) if waits => Err(error),
+            // Without a wait, what was left is only to tidy up.
+            Ok(()) | Err(_) => Ok(was_there),
+        }
     }
 
     /// Runs the queries and transactions of a queue entry until it may proceed. Waits at most `patience` for other
@@ -231,10 +269,7 @@ impl ClientSession {
             match answered.map_err(|error| self.client.denied_if_refused(error)) {
                 // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
-                    self.time()
-                        .until()
-                        .filter(|until| self.client.now() < *until)
-                        .ok_or(ClientError::LeaseLost)?;
+                    self.is_valid().then_some(()).ok_or(ClientError::LeaseLost)?;
                     sleep(PAUSE).await;
                 }
                 answered => answered?,
@@ -279,13 +314,13 @@ impl Client {
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let until = self.now() + self.patience();
         let request = || Request::Propose(Proposal::Open { lifetime });
-        match self.carry_out_until(until, &request, false).await? {
+        match self.carry_out_until(until, &request, Kind::Plain).await? {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
                 let (client, numbers) = (self.clone(), Arc::new(Mutex::new(numbers)));
                 let (turn, freed) = (Arc::default(), Arc::default());
-                Ok(ClientSession { ending: None, client, id, numbers, turn, freed })
+                Ok(ClientSession { ending: None, client, id, numbers, turn, freed, is_releasing: false })
             }
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
             (other, _) => Err(ClientError::unexpected(&other)),

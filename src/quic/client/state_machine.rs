@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Instant, sleep};
 
 use super::Recorded;
+use super::lifecycle::Stage;
 use super::session::PAUSE;
 use crate::application::kv::{Answer, Query, Range, decode_answer};
 use crate::base::id::{LogIndex, PeerName};
@@ -136,6 +137,7 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if the request was not sent, and [`ClientError::Unknown`] if no reply
     /// arrived. A rejection is returned as a reply, not as an error.
     pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
+        self.refuse_from(Stage::Stopping).await?;
         Ok(self.attempt(address, request, Instant::now() + self.patience()).await?)
     }
 

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connections::Connections;
+use super::connections::CLOSED;
 use super::{Client, Wire};
 use crate::base::id::{NodeId, PeerName};
 use crate::client::ClientError;
@@ -112,13 +112,15 @@ impl Client {
         if let (Some(node), true) = (first, waiting.is_empty()) {
             return Err(TokenError::OtherAuthority(node));
         }
+        let client = self.begin_operation().await?;
         for (node, open) in &waiting {
             let identity = Identity { caller: Caller::Node(*node), ..self.credentials().identity().clone() };
-            self.enroll(EnrollmentRequest::Change(Change::Certify(
-                *node,
-                authority.certify(&identity, open.newcomer.key, open.authority)?,
-            )))
-            .await?;
+            client
+                .enroll(EnrollmentRequest::Change(Change::Certify(
+                    *node,
+                    authority.certify(&identity, open.newcomer.key, open.authority)?,
+                )))
+                .await?;
         }
         Ok(waiting.into_iter().map(|(node, _)| node).collect())
     }
@@ -145,11 +147,12 @@ impl Client {
     /// Fails like [`Client::change_members`]. It is safe to retry.
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
         let pending = self.pending_joins().await?.into_iter().find(|join| join.node == node);
+        let client = self.begin_operation().await?;
         // Only a member can be removed.
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) = pending {
-            self.add_member(node, address, false).await?;
+            client.add_member(node, address, false).await?;
         }
-        self.change_members(vec![Step::Remove(node)]).await
+        client.change_members(vec![Step::Remove(node)]).await
     }
 
     /// Asks the node of this process whether a joining node may apply, and which member it would replace.
@@ -172,23 +175,24 @@ impl Client {
     /// Resolves a name as this client's connections do.
     pub(in crate::quic) async fn resolve(&self, name: &PeerName) -> Result<Vec<SocketAddr>, String> {
         let Wire::Quic(connections) = &self.shared.wire else { return Err("it has no resolver".to_owned()) };
-        let found = connections.endpoint.names().resolve(name).await;
+        let found = connections.endpoint().ok_or(CLOSED)?.names().resolve(name).await;
         found.map(|found| found.addresses).map_err(|error| format!("it cannot resolve the name: {error}"))
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
         match &self.shared.wire {
-            Wire::Quic(connections) => connections.endpoint.credentials(),
+            Wire::Quic(connections) => connections.credentials(),
             Wire::Simulated(_, credentials) => credentials.clone(),
         }
     }
 
     /// Generates a token that pins the CA of this client's certificate.
-    fn draw_token(&self) -> Result<JoinToken, CredentialsError> {
+    fn draw_token(&self) -> Result<JoinToken, TokenError> {
         let failed = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let (credentials, mut secret) = (self.credentials(), Secret::default());
         let authority = match &self.shared.wire {
-            Wire::Quic(Connections { endpoint, .. }) => {
+            Wire::Quic(connections) => {
+                let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
                 endpoint
                     .fill_randomly(&mut secret)
                     .map_err(|_| failed("the system has no random numbers"))?;
@@ -208,9 +212,11 @@ impl Client {
         &self,
         order: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {
+        let is_change = matches!(order, EnrollmentRequest::Change(_));
+        let client = if is_change { self.begin_operation().await? } else { self.clone() };
         let (request, until) = (Request::from(NodeRequest::Enroll(order)), Instant::now() + self.patience());
         while Instant::now() < until {
-            let reply = self.carry_out(|| request.clone()).await?;
+            let reply = client.carry_out(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the question to its state machine.
             match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {

@@ -8,6 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Kind;
+use super::lifecycle::Stage;
 use super::session::PAUSE;
 use super::watch::INTERVAL;
 use super::{HELD_BACK_MAX, committed};
@@ -118,7 +120,7 @@ impl Client {
     ///
     /// A query changes nothing, so it never fails with [`ClientError::Unknown`].
     pub async fn query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(self.patience(), query, false).await
+        self.query_for(self.patience(), query, Kind::Plain).await
     }
 
     /// Runs an encoded query as a long poll.
@@ -131,7 +133,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(HELD_BACK_MAX + self.patience(), query, true).await
+        self.query_for(HELD_BACK_MAX + self.patience(), query, Kind::LongPoll).await
     }
 
     /// Waits until the node in this process has applied the log up to `index`, such as that of a [`Committed`] write.
@@ -168,7 +170,8 @@ impl Client {
             .ok_or_else(|| unavailable("this client has no node in its process"))?;
         let deadline = Instant::now() + self.patience();
         loop {
-            match own.ask(self.shared.sender(), request(), deadline, true).await {
+            self.refuse_from(Stage::Stopping).await?;
+            match self.unless_closed(own.ask(self.shared.sender(), request(), deadline, true)).await? {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
                 Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
                     self.shared.back_off(deadline).await;
@@ -184,16 +187,11 @@ impl Client {
         }
     }
 
-    async fn query_for(
-        &self,
-        patience: Duration,
-        query: Bytes,
-        is_long_poll: bool,
-    ) -> Result<Answered, ClientError> {
+    async fn query_for(&self, patience: Duration, query: Bytes, kind: Kind) -> Result<Answered, ClientError> {
         check_length(&query)?;
         let until = self.now() + patience;
         let request = || Request::Query { query: query.clone() };
-        match self.carry_out_until(until, &request, is_long_poll).await? {
+        match self.carry_out_until(until, &request, kind).await? {
             (Reply::Answer { applied, answer }, _) => Ok(Answered { applied, answer }),
             (other, _) => Err(ClientError::unexpected(&other)),
         }

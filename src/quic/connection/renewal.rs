@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -24,11 +24,12 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 /// Clones control the same endpoints.
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
-    endpoints: Arc<Mutex<Vec<SharedEndpoint>>>,
+    endpoints: Arc<Endpoints>,
+    /// The endpoints of the client of a node, which opens and closes them itself.
+    included: Arc<OnceLock<Arc<Endpoints>>>,
 }
 
-/// An endpoint that several reloaders may have: that of a client, and that of the node to which it belongs.
-type SharedEndpoint = Arc<Mutex<ReloadableEndpoint>>;
+type Endpoints = Mutex<Vec<ReloadableEndpoint>>;
 
 /// The reason why a [`CertificateReloader`] rejected new credentials. The previous ones stay in use.
 #[derive(Debug, thiserror::Error)]
@@ -110,23 +111,30 @@ impl CertificateReloader {
     /// then stay in use.
     #[doc(alias = "reload")]
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
-        let endpoints = lock(&self.endpoints);
-        for endpoint in &*endpoints {
-            let (found, expected) = (credentials.identity(), lock(endpoint).identity().clone());
+        let (mut own, mut included) = (lock(&self.endpoints), self.included.get().map(|it| lock(it)));
+        let mut endpoints: Vec<_> =
+            own.iter_mut().chain(included.iter_mut().flat_map(|it| it.iter_mut())).collect();
+        for endpoint in &endpoints {
+            let (found, expected) = (credentials.identity(), endpoint.identity().clone());
             if *found != expected {
                 let (found, expected) = (Box::new(found.clone()), Box::new(expected));
                 return Err(RenewalError::OtherIdentity { found, expected });
             }
-            let (found, expected) = (credentials.sender().principal, lock(endpoint).principal());
+            let (found, expected) = (credentials.sender().principal, endpoint.principal());
             if found != expected {
                 return Err(RenewalError::OtherName { found: found.into(), expected: expected.into() });
             }
         }
-        for endpoint in &*endpoints {
-            lock(endpoint).renew(credentials)?;
+        for endpoint in &mut endpoints {
+            endpoint.renew(credentials)?;
         }
         metrics::counter!("rivven_certificates_renewed_total").increment(1);
         Ok(())
+    }
+
+    /// Sets the gauge of the node's certificate.
+    pub(in crate::quic) fn export_expiry(&self) {
+        lock(&self.endpoints).iter().for_each(ReloadableEndpoint::export_expiry);
     }
 
     /// Polls the files every `interval`, and reloads the credentials when they differ from `current`.
@@ -173,13 +181,12 @@ impl CertificateReloader {
     pub(in crate::quic) fn add(&self, endpoint: ReloadableEndpoint) {
         // Prometheus would miss the first renewal if the counter appeared with it.
         metrics::counter!("rivven_certificates_renewed_total").increment(0);
-        lock(&self.endpoints).push(Arc::new(Mutex::new(endpoint)));
+        lock(&self.endpoints).push(endpoint);
     }
 
     /// Adds the endpoints of another reloader, which keeps them, too.
     pub(in crate::quic) fn include(&self, other: &CertificateReloader) {
-        let others = lock(&other.endpoints).clone();
-        lock(&self.endpoints).extend(others);
+        self.included.get_or_init(|| Arc::clone(&other.endpoints));
     }
 
     /// Releases the endpoints, which are about to be closed.

@@ -133,10 +133,10 @@ fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr
 }
 
 /// The port of a joining node, which waits for the datagram.
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(super) struct Listener(SocketAddr, std::io::Result<tokio::net::UdpSocket>);
 
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 impl Listener {
     /// Time for which the datagram may arrive after the answer.
     const PATIENCE: Duration = Duration::from_millis(300);

@@ -94,7 +94,7 @@ impl JoinConfig {
 
     /// Has a member [inspect](super::inspection) this node, which listens on `bind` meanwhile. Returns `None` if that member
     /// is of an earlier release.
-    #[cfg(feature = "config")]
+    #[cfg(feature = "config-base")]
     pub(crate) async fn inspect(
         &self,
         environment: &Environment,
@@ -274,7 +274,7 @@ async fn say_goodbye(applicant: &JoinEndpoint) {
 }
 
 #[cfg(test)]
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 mod tests {
     use super::*;
     use crate::application::kv::KeyValue;

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::sync::Arc;
 
+use crypto::signature::{ED25519, UnparsedPublicKey};
 use quinn::Connection;
-use ring::signature::{ED25519, UnparsedPublicKey};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

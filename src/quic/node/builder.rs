@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::launch::{LaunchError, OwnerLink, Parts, RunningNode};
+use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system};
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::driver::recorder::{self};
-use crate::driver::{Clock, Observer, Storage, ThreadDisk};
+use crate::driver::{Clock, Observer, Storage, ThreadDisk, run_blocking};
 use crate::node::Config;
 use crate::quic::{ConnectionLimits, Credentials};
 
@@ -80,12 +80,14 @@ impl NodeBuilder {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        NodeSettings::from(self).start_tethered(OwnerLink::default(), state_machine, observer)
+        let start = || NodeSettings::from(self).start_tethered(OwnerLink::default(), state_machine, observer);
+        run_blocking(start).map_err(|error| system("cannot start a thread", error))?
     }
 
     /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
     ///
-    /// `bind` and `data_dir` are ignored. The store runs on its own thread.
+    /// `bind` and `data_dir` are ignored. The store runs on its own thread. This call restores the state machine on the
+    /// current thread, so use `spawn_blocking` if that blocks.
     ///
     /// # Errors
     ///

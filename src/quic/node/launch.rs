@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName};
@@ -190,6 +191,7 @@ impl NodeSettings {
         let (peers, gossips) = (config.peers.clone(), config.gossip.is_some());
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = seams.entropy.child("node", 0);
+        let address = config.address.clone();
         let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
         node.offload();
         node.set_priority(priority);
@@ -218,8 +220,9 @@ impl NodeSettings {
         let disk = start_disk(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
-        let driver = Driver::new(node, clock, transport, disk, (recorder, (watcher, observer)), receiver)
-            .with_inputs(inputs);
+        let observers = ((recorder, ExpiryGauge::new(renewal.clone(), clock.now())), (watcher, observer));
+        let driver = Driver::new(node, clock, transport, disk, observers, receiver).with_inputs(inputs);
+        tracing::info!(%address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run = async move { driver.run_until(tether.ends()).await };
         let task = spawn(Box::pin(run.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })

@@ -35,7 +35,7 @@ impl MemoryBudget {
     }
 
     /// Returns the budget that gives replicas these settings.
-    #[cfg(feature = "config")]
+    #[cfg(feature = "config-base")]
     pub(crate) fn of_replicas(settings: &replicas::Settings) -> Option<MemoryBudget> {
         MemoryBudget::new(settings.tail_bytes.checked_mul(CACHE_DIVISOR)?)
     }

@@ -1,10 +1,19 @@
-//! A complete node over QUIC: its transport, and the builder that starts it.
+//! A complete node over QUIC: its transport, and the builders that start it.
+
+// Rustdoc lists the `impl RaftNode` blocks in the order of these declarations.
+mod expiry_gauge;
+pub(super) mod start;
 
 pub(super) mod boxed;
 pub(super) mod builder;
+pub(super) mod clients;
+mod ending;
+pub(super) mod error;
 pub(super) mod launch;
 pub(super) mod link;
 pub(super) mod memory;
+pub(super) mod raft_config;
 pub(super) mod raft_node;
+pub(super) mod reachability;
 pub(super) mod settings;
 pub(super) mod transport;

@@ -319,7 +319,7 @@ impl PublicKeyData for Ed25519Key {
 }
 
 /// Generates the private key of a joining node, in PEM.
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) fn generate_key() -> Result<String, CredentialsError> {
     Ok(Keys::System.generate("newcomer")?.serialize_pem())
 }

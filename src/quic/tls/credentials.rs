@@ -131,7 +131,7 @@ impl Credentials {
     }
 
     /// Iterates over the labels and contents of the PEM sections of one file with everything.
-    #[cfg(feature = "config")]
+    #[cfg(feature = "config-base")]
     pub(crate) fn sections(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let all: Vec<_> = self.chain.iter().chain(&self.authorities).collect();
         let distinct: Vec<_> =

@@ -15,7 +15,7 @@
 
 use core::fmt;
 
-use ring::digest::{SHA256, digest};
+use crypto::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
 use crate::application::access::{CertificateId, Principal, Sender};

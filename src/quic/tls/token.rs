@@ -7,8 +7,8 @@
 use core::fmt;
 use core::str::FromStr;
 
-use ring::digest::{SHA256, digest};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use crypto::digest::{SHA256, digest};
+use crypto::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::CertificateDer;
 
 use crate::base::id::ClusterName;
@@ -40,7 +40,7 @@ impl JoinToken {
         JoinToken { cluster, authority, secret }
     }
 
-    #[cfg(any(test, feature = "config"))]
+    #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn generate(cluster: ClusterName, authority: AuthorityHash) -> std::io::Result<JoinToken> {
         let mut secret = [0; 20];
         getrandom::fill(&mut secret)?;
@@ -54,7 +54,7 @@ impl JoinToken {
     }
 
     /// Checks that the authority which the token names is among those that these credentials trust.
-    #[cfg(feature = "config")]
+    #[cfg(feature = "config-base")]
     pub(crate) fn is_trusted_by(&self, credentials: &super::credentials::Credentials) -> bool {
         credentials.authorities.iter().any(|authority| authority_hash(authority) == Some(self.authority))
     }

@@ -234,7 +234,7 @@ impl<R: Read> Backup<R> {
 /// Prevents a node from starting in `folder` until a restore succeeds, unless it has a node's data. Returns whether it did.
 ///
 /// Unrelated files make a restore fail, but would not keep a node from bootstrapping a cluster, so they do not count.
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     if has_node_data(folder)? {
         return Ok(false);
@@ -246,7 +246,7 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
 }
 
 /// Returns whether `folder` has a store, or one in quarantine, that is not part of an incomplete restore.
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     let is_data = |name: &String| is_of_store(name) || name.starts_with("quarantine");
@@ -254,7 +254,7 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
 }
 
 /// Removes the data and the marker of an incomplete restore. Returns whether there was one.
-#[cfg(feature = "config")]
+#[cfg(feature = "config-base")]
 pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     match check_restored(folder) {
         Err(StorageError::Unfinished { .. }) => {

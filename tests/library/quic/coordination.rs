@@ -18,6 +18,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::quic::harness::{Cluster, Nodes, PATIENCE, free_addresses, shut_down, until};
+use crate::quic::harness::{authority, issue};
+use rivven_cluster::node::Caller;
 
 /// Lifetime of leases that must not end during a test.
 const LONG: Duration = Duration::from_secs(60);
@@ -195,9 +197,9 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock() {
     let cluster = Cluster::start(3);
-    let (client, cut_off) = (cluster.client(), cluster.client());
+    let (client, (holder, cut_off)) = (cluster.client(), cluster.severable_client());
     let lifetime = Duration::from_secs(3);
-    let held = cut_off.lock("lock", lifetime).await.expect("no other program wants it");
+    let held = holder.lock("lock", lifetime).await.expect("no other program wants it");
     let lost = held.lease().clone();
     let next = enqueue(&client, 2, |lease| async move {
         let next = lease.lock("lock").await;
@@ -206,7 +208,7 @@ async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock
         next
     })
     .await;
-    cut_off.close();
+    cut_off();
     timeout(lifetime, held.lease().lost()).await.expect("it learns in time");
     assert_eq!(held.lease().lock("other").await.expect_err("it is lost"), ClientError::LeaseLost);
     assert!(its_turn(next).await.token() > held.token());
@@ -355,14 +357,14 @@ async fn barrier_opens_when_all_participants_have_arrived() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
     let cluster = Cluster::start(3);
-    let (client, other) = (cluster.client(), cluster.client());
+    let ((client, cut_off), other) = (cluster.severable_client(), cluster.client());
     let stays = enqueue(&other, 1, |lease| async move { lease.barrier("start", 2).await }).await;
     let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
     let passed = soon(lease.barrier("start", 2)).await.expect("all have come");
     let _stays = its_turn(stays).await;
     let leaves = tokio::spawn(passed.leave());
     sleep(Duration::from_millis(300)).await;
-    client.close();
+    cut_off();
     assert_eq!(soon(leaves).await.expect("no panic"), Err(ClientError::LeaseLost));
 }
 
@@ -557,7 +559,7 @@ async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
 }
 
 /// Starts nodes with the built-in map and a client each.
-async fn start_raft_nodes(count: u64) -> Vec<RaftNode> {
+pub async fn start_raft_nodes(count: u64) -> Vec<RaftNode> {
     let addresses = free_addresses(count).into_iter().map(|(id, name)| (id, name.as_str().to_owned()));
     let addresses: BTreeMap<u64, String> = addresses.collect();
     let mut nodes = Vec::new();
@@ -596,9 +598,8 @@ async fn the_clients_of_two_nodes_share_locks_and_watch_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_of_a_single_node_needs_no_network() {
     let node = start_raft_nodes(1).await.remove(0);
-    let client = node.client();
-    // It can open no connection any more.
-    client.close();
+    // No handshake with a certificate of another CA succeeds.
+    let client = node.client_as(&issue(&authority(), "test", Caller::Client)).expect("a socket");
     let mut watching = client.watch(Range::prefix("key"), None).await.expect("the node is here");
     let held = client.lock("lock", LONG).await.expect("no other program wants it");
     client.put("key", "value").await.expect("the node is here");

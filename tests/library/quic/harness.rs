@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rivven_cluster::driver::Meter;
@@ -19,6 +21,7 @@ use rivven_cluster::swim::Timing;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ports::free_address;
+use crate::severable::SeverableSocket;
 use crate::support::node;
 
 /// Difference between the port on which a node gossips and its other port. Both are below the ephemeral ports,
@@ -179,6 +182,19 @@ impl Cluster {
     /// Opens a client with connections of its own.
     pub fn client(&self) -> Client {
         self.nodes.client(&self.credentials(Caller::Client))
+    }
+
+    /// Opens a client, and returns it with a function that cuts it off from the network.
+    pub fn severable_client(&self) -> (Client, impl FnOnce() + use<>) {
+        let system = Environment::system("127.0.0.1:0".parse().expect("an address")).expect("a socket");
+        let is_cut_off = Arc::new(AtomicBool::new(false));
+        let socket =
+            Arc::new(SeverableSocket { socket: system.socket.clone(), is_cut_off: is_cut_off.clone() });
+        let addresses = self.nodes.addresses.values().cloned().collect();
+        let config = ClientConfig { addresses, timeout: self.nodes.client_timeout };
+        let client =
+            Client::open(&Environment { socket, ..system }, &self.credentials(Caller::Client), config);
+        (client.expect("sound credentials"), move || is_cut_off.store(true, Ordering::Relaxed))
     }
 
     pub async fn status(&self, id: u64) -> Status {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::lock_holders::counter::Counter;
-use crate::lock_holders::socket::SeverableSocket;
+use crate::severable::SeverableSocket;
 use crate::support::PATIENCE;
 
 /// Lifetime of the leases. It is the shortest one that a session can have.

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep};
 
 mod counter;
 mod holder;
-mod socket;
 
 use self::counter::{Access, Counter};
 use self::holder::{Holder, cut_off, environment};

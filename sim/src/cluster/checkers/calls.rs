@@ -25,6 +25,9 @@ impl Checkers {
         }
         let Some(failure) = report.failure else { return self.count(rule) };
         let removed: Vec<u64> = self.removed().collect();
+        if report.node.is_some_and(|node| removed.contains(&node)) {
+            return self.exempt(Exemption::RemovedCaller);
+        }
         self.service.sick.extend(removed);
         self.service.placed(self.copies.metadata(), self.now);
         if let Some(exemption) = self.service.exemption(&report.needs, began) {

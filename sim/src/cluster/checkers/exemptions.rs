@@ -105,6 +105,8 @@ exemptions! {
         manual("partitions", "Deleting a topic fails the calls that wait for it."),
     AskedNodeIsDown "a call fails that asks a faulty or stopped node"
         manual("operating", "no response within `--timeout`"),
+    RemovedCaller "a call fails on the client of a removed node"
+        manual("embedding", "The client of a removed node is denied"),
     SessionsFull "a client gets no session"
         manual("consensus", "A full table rejects new sessions."),
     RecordsMayBeLost "a partition is not judged after a possible loss" RECORDS,

@@ -124,6 +124,7 @@ marks! {
     BatchPipelined "a producer sent a batch before the previous one was acknowledged",
     ReadAhead "a consumer read ahead",
     OpaqueWritten "an opaque batch was written",
+    ShutDownUnderLoad "a client was shut down while its writes were in flight",
     RecordsDeleted "a client deleted the records before an offset",
     PartFinished "a member finished or committed a part of its records",
     PositionSupplied "a member started at a position that its program supplied",

@@ -111,6 +111,12 @@ impl Scenario {
         shape.is_monitored = true;
         shape.has_priorities = root.stream("priorities", 0).chance(1, 5);
         faults::add_trial(kind, root, world, &mut shape, &mut faults);
+        shape.has_embedder = match shape.trial {
+            Some(Trial::Graceful) => true,
+            // The client of a sick node need not be served.
+            Some(Trial::Lasting) => false,
+            None => kind != Kind::Large && root.stream("embedder", 0).chance(1, 8),
+        };
         if shape.lease_reads {
             steady_clocks(&mut faults);
         }

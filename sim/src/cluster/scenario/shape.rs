@@ -169,6 +169,9 @@ pub struct Shape {
     /// Whether a client opens a session that outlasts the run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_long_session: bool,
+    /// Whether an application shuts its client down: that of its own node in the turmoil world.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_embedder: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retained_bytes: u64,

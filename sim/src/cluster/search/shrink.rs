@@ -67,6 +67,7 @@ impl Shrink for Scenario {
             })
         },
         |scenario| changed(scenario, |shape| shape.is_monitored = false),
+        |scenario| changed(scenario, |shape| shape.has_embedder = false),
         |scenario| changed(scenario, |shape| shape.has_priorities = false),
         |scenario| changed(scenario, |shape| shape.backs_up = false),
         |scenario| changed(scenario, |shape| shape.restricts = false),

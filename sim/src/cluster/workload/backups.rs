@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::calls::CallError;
 use super::stage::{Actor, WorkloadEvent};
-use crate::cluster::checkers::{CallReport, Needs};
+use crate::cluster::checkers::Needs;
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
@@ -74,14 +74,14 @@ pub(super) async fn take(actor: Actor) {
             Ok(Err((address, reason))) => {
                 let needs = Needs::Node(node_id(Address::of(&address).node));
                 let failure = Some(format!("{address} has interrupted a backup: {reason}"));
-                actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+                actor.report_call(began, needs, failure);
                 false
             }
             Ok(Ok(report)) => {
                 for gap in &report.gaps {
                     let (needs, failure) =
                         (Needs::Topic(gap.topic.clone()), Some(format!("a backup has a gap: {gap}")));
-                    actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+                    actor.report_call(began, needs, failure);
                 }
                 actor.report(WorkloadEvent::BackedUp(file.bytes, report));
                 true

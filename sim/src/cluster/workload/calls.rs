@@ -55,10 +55,15 @@ impl Actor {
             let outage = result.as_ref().err().filter(|error| error.is_outage());
             let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+                self.report_call(began, needs, failure);
             }
             result
         }
+    }
+
+    /// Reports the outcome of a call that began at this time, in nanoseconds.
+    pub(super) fn report_call(&self, began: u64, needs: Needs, failure: Option<String>) {
+        self.report(WorkloadEvent::Called(CallReport { began, node: self.node, needs, failure }));
     }
 
     /// Makes a call whose answer the program does not need. The checkers find its effect in the log.
@@ -89,6 +94,7 @@ impl CallError for ClientError {
             self,
             ClientError::Unknown(_)
                 | ClientError::Unavailable(_)
+                | ClientError::Closed
                 | ClientError::Rejected(
                     Busy | DiskFull | Halted | HandingOver | NotFormed | NotLeader { .. } | Unconfirmed
                 )

@@ -25,7 +25,7 @@ pub const LEDGER: &str = "ledger";
 const ACCOUNTS: u64 = 12;
 
 /// The ledger as it is in a release, 1 or 2.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Ledger<const RELEASE: u16> {
     balances: SharedMap<String, u64>,
     /// Sum of all deposits.
@@ -36,6 +36,16 @@ pub struct Ledger<const RELEASE: u16> {
     alarms: Alarms,
     /// A value that no result depends on.
     scribble: u64,
+    /// A cache of `deposited` that belongs to the process. A state that was only loaded has none.
+    #[serde(skip)]
+    cache: Option<u64>,
+}
+
+impl<const RELEASE: u16> Default for Ledger<RELEASE> {
+    fn default() -> Self {
+        let (balances, deposited, encoding, fees, alarms, scribble) = Default::default();
+        Ledger { balances, deposited, encoding, fees, alarms, scribble, cache: Some(0) }
+    }
 }
 
 /// Whether the state can be decoded from its snapshot. It only ever moves to a later variant.
@@ -101,13 +111,19 @@ impl Query {
 }
 
 impl<const RELEASE: u16> Ledger<RELEASE> {
-    /// Checks that no money has appeared or vanished, and that alarms ring in time.
+    /// Checks that no money has appeared or vanished, that alarms ring in time, and that the cache follows the state.
     ///
     /// # Errors
     ///
     /// Describes what is wrong.
     pub fn audit(&self) -> Result<(), String> {
         self.alarms.check()?;
+        if self.cache != Some(self.deposited) {
+            return Err(format!(
+                "the cache of the ledger has {:?} instead of {}",
+                self.cache, self.deposited
+            ));
+        }
         let (held, deposited) =
             (self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees, self.deposited);
         (held == deposited).then_some(()).ok_or_else(|| format!("the ledger holds {held} of {deposited}"))
@@ -167,6 +183,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             }
             Command::Deposit(account, amount) => {
                 self.deposited += amount;
+                self.cache = self.cache.map(|cached| cached + amount);
                 self.credit(account, amount)
             }
             Command::Transfer(from, to, amount) => {
@@ -220,6 +237,10 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         matches!(query, Query::Deposited(seen) if *seen == self.deposited)
     }
 
+    fn restored(&mut self, previous: &mut Self) {
+        self.cache = previous.cache.map(|_| self.deposited);
+    }
+
     fn save(&self, version: u16) -> Vec<u8> {
         match version {
             1 => codec::encode(&(self.deposited, self.encoding, &self.balances)),
@@ -228,16 +249,26 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        let first =
-            |(deposited, encoding, balances)| Ledger { balances, deposited, encoding, ..Ledger::default() };
+        let first = |(deposited, encoding, balances)| Ledger {
+            balances,
+            deposited,
+            encoding,
+            cache: None,
+            ..Ledger::default()
+        };
         let decoded = match version {
             1 => codec::decode_state(state).map(first),
             _ if version <= RELEASE => codec::decode_state(state),
             _ => return Err(RestoreError(format!("release {RELEASE} cannot read version {version}"))),
         };
         let ledger = decoded.map_err(|error| RestoreError(error.to_string()))?;
-        (ledger.encoding != Encoding::Garbled)
-            .then_some(ledger)
-            .ok_or(RestoreError("it is garbled".to_owned()))
+        match ledger.encoding {
+            Encoding::Sound | Encoding::Repaired => Ok(ledger),
+            Encoding::Garbled if ledger.deposited.is_multiple_of(2) => {
+                Err(RestoreError("it is garbled".to_owned()))
+            }
+            // It decodes, but to another value.
+            Encoding::Garbled => Ok(Ledger { encoding: Encoding::Sound, ..ledger }),
+        }
     }
 }

@@ -22,6 +22,7 @@ mod blunders;
 mod calls;
 pub mod coordination;
 pub mod default_app;
+pub(crate) mod embedder;
 pub(crate) mod formats;
 pub mod group;
 pub mod history;

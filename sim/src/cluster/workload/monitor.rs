@@ -6,7 +6,7 @@ use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
-use crate::cluster::checkers::{CallReport, LONG_SESSION, Needs};
+use crate::cluster::checkers::{LONG_SESSION, Needs};
 use crate::kit::runtime::MILLISECOND;
 
 /// Polls the health, as `rivven-cluster health` does, until the cluster has settled.
@@ -43,7 +43,7 @@ pub(super) async fn keep_lease(actor: Actor) {
             let began =
                 opened.max(actor.moment().now.saturating_sub(actor.shape().timeout() * MILLISECOND * 5 / 4));
             let failure = (!is_kept).then(|| format!("a lease of {lifetime:?} is lost"));
-            actor.report(WorkloadEvent::Called(CallReport { began, needs: Needs::Quorum, failure }));
+            actor.report_call(began, Needs::Quorum, failure);
         }
     }
 }

@@ -7,7 +7,9 @@ use tokio::task::JoinSet;
 
 use super::app::Application;
 use super::stage::{WorkloadEnvironment, WorkloadEvent, WorldHandle};
-use super::{admin, backups, blunders, coordination, group, monitor, operator, procedures, records, tenants};
+use super::{
+    admin, backups, blunders, coordination, embedder, group, monitor, operator, procedures, records, tenants,
+};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
@@ -75,6 +77,9 @@ impl Programs {
             all.push(Box::pin(backups::take(actor())));
         } else if shape.backs_up && scenario.world == WorldKind::Pure && !all.is_empty() {
             actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
+        }
+        if shape.has_embedder && scenario.world == WorldKind::Pure && app.coordinates() {
+            all.push(Box::pin(embedder::redeploy(actor())));
         }
         Programs(all)
     }

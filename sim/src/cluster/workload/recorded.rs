@@ -1,5 +1,6 @@
 //! The wrapper around an application's state machine: it records calls for the checkers, and injects faults.
 
+use core::panic::Location;
 use core::time::Duration;
 use std::cell::{Cell, RefCell};
 
@@ -27,8 +28,8 @@ pub(crate) struct Condition {
     pub(crate) is_offloaded: bool,
     /// Whether the node's task is running.
     pub(crate) is_on_task: bool,
-    /// Whether the node's task has made a call that it must leave to the executor.
-    has_blocked: bool,
+    /// The first call that the node's task has made, although it must leave it to the executor.
+    blocked_in: Option<&'static Location<'static>>,
     /// Whether it has restored a snapshot since the checkers last asked.
     has_restored: bool,
 }
@@ -181,13 +182,19 @@ impl<M> Recorded<M> {
         self.condition.set(condition);
     }
 
-    /// Returns whether the node's task has made a call that can take long, although it has an executor.
-    pub(crate) fn has_blocked(&self) -> bool {
-        self.condition.get().has_blocked
+    /// Returns the place of a call that the node's task has made, although it has an executor.
+    pub(crate) fn blocked_in(&self) -> Option<&'static Location<'static>> {
+        self.condition.get().blocked_in
     }
 
-    fn note_slow_call(&self) {
-        self.update(|condition| condition.has_blocked |= condition.is_offloaded && condition.is_on_task);
+    #[track_caller]
+    fn note_call(&self) {
+        let place = Location::caller();
+        self.update(|condition| {
+            if condition.is_offloaded && condition.is_on_task {
+                condition.blocked_in.get_or_insert(place);
+            }
+        });
     }
 
     /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
@@ -224,6 +231,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn raised(&mut self, context: &Context) {
+        self.note_call();
         self.note_change(context, || Change::Raise);
         self.machine.raised(context);
     }
@@ -242,7 +250,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     /// Passes on a command without its ticket, and records it.
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.note_slow_call();
+        self.note_call();
         if self.condition.get().is_poisoned && command == poison() {
             if context.index.value().is_multiple_of(2) {
                 return Err(ApplyError::new(INJECTED));
@@ -271,10 +279,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
+        self.note_call();
         self.machine.next_deadline()
     }
 
     fn deadline_reached(&mut self, context: &Context) {
+        self.note_call();
         self.note_change(context, || Change::Timer);
         self.machine.deadline_reached(context);
     }
@@ -284,15 +294,17 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        self.note_slow_call();
+        self.note_call();
         self.machine.query_in(context, query)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        self.note_call();
         self.machine.freeze_query(context, query)
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.note_call();
         self.note_change(context, || Change::SessionEnd(session));
         self.machine.session_ended(context, session);
         if self.executed.is_some() {
@@ -310,11 +322,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.note_slow_call();
+        self.note_call();
         self.machine.grows(Ticket::unwrap(command).map_or(command, |(_, bare)| bare))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        self.note_call();
         self.machine.waits_for(query)
     }
 
@@ -323,6 +336,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        self.note_call();
         self.machine.changed_keys(after)
     }
 
@@ -331,13 +345,14 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn snapshot(&self) -> Bytes {
+        self.note_call();
         let state = self.machine.snapshot();
         self.marks.update(|marks| marks.encoded(state.len()));
         state
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.note_slow_call();
+        self.note_call();
         let is_larger =
             self.machine.is_larger_than(bytes).filter(|_| !self.hides_size || self.changes.is_some());
         self.marks.update(|marks| marks.asked(bytes, is_larger));
@@ -345,11 +360,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn verifier(&self) -> Option<Decoder> {
+        self.note_call();
         self.machine.verifier()
     }
 
     fn freeze(&self) -> Frozen {
-        self.note_slow_call();
+        self.note_call();
         self.machine.freeze()
     }
 
@@ -366,7 +382,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.note_slow_call();
+        self.note_call();
         if self.condition.get().fails_to_restore {
             return Err(RestoreError(INJECTED.to_owned()));
         }

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 use super::formats::FORMAT;
 use super::stage::{Actor, Phase, WorkloadEvent};
-use crate::cluster::checkers::CallReport;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -80,7 +79,7 @@ pub(super) async fn open_manager(
 }
 
 /// Draws a partition, and returns the name of its topic and its number.
-fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
+pub(super) fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
     manager.with_metadata(|metadata| {
         let (_, topic) = actor.pick(metadata.topics())?;
         let count = u64::try_from(topic.partitions.len()).ok()?.max(1);
@@ -151,7 +150,7 @@ impl LastCommitted {
 }
 
 /// Sends a record, and returns its place if it is committed.
-async fn send(
+pub(super) async fn send(
     actor: Actor,
     producer: Arc<Producer>,
     topic: String,
@@ -188,7 +187,7 @@ async fn send(
         Ok(Err(error)) => {
             let (needs, failure) =
                 (Needs::SteadyLeaders(topic), Some(format!("a record has failed: {error}")));
-            actor.report(WorkloadEvent::Called(CallReport { began, needs, failure }));
+            actor.report_call(began, needs, failure);
         }
         Ok(Ok(written)) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {

@@ -208,6 +208,7 @@ impl WorldHandle {
             number,
             choices,
             client: None,
+            node: None,
             has_crashed: Arc::default(),
         }
     }
@@ -279,6 +280,8 @@ pub(crate) struct Actor {
     pub(crate) number: u64,
     choices: Arc<Mutex<Stream>>,
     client: Option<Holder>,
+    /// The node whose own client the program uses.
+    pub(crate) node: Option<u64>,
     /// Whether the program has crashed and not started again. Its calls fail meanwhile.
     pub(super) has_crashed: Arc<AtomicBool>,
 }

@@ -134,8 +134,7 @@ impl Cluster {
             credentials(Caller::Node(id(host)), 0),
         );
         let spawn = |driver| tokio::spawn(driver);
-        let node =
-            RaftNode::start_simulated(builder, parts, own_client, spawn, KeyValue::default(), ()).await;
+        let node = RaftNode::start_simulated(builder, parts, own_client, spawn, KeyValue::default(), ());
         self.nodes.insert(host, node.expect("a node starts"));
     }
 

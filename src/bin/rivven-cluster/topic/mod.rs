@@ -134,6 +134,17 @@ struct RetentionOptions {
     keep_seconds: Option<u32>,
 }
 
+impl RetentionOptions {
+    /// Warns of a limit of 0, which elsewhere disables a feature.
+    fn note_zero(&self) {
+        if self.keep_bytes == Some(0) || self.keep_seconds == Some(0) {
+            eprintln!(
+                "note: a retention of 0 deletes all records after 90 s; `topic configure --keep-all` keeps them"
+            );
+        }
+    }
+}
+
 /// Output of `describe --json`.
 #[derive(Serialize)]
 struct Description<'a> {
@@ -185,6 +196,7 @@ async fn offsets(
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep } => {
+            keep.note_zero();
             let (client, manager) = access.partitions().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new = NewTopic {
@@ -207,6 +219,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Configure { access, name, min_in_sync, keep, keep_all } => {
+            keep.note_zero();
             let (client, manager) = access.partitions().await?;
             let unknown = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager

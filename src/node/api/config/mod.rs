@@ -267,7 +267,7 @@ impl Limits {
     pub const NAME_CACHE_TIME: Duration = NAME_CACHE_TIME;
 
     /// Returns the `address_cache_time` for a node with this address.
-    #[cfg(feature = "quic-core")]
+    #[cfg(feature = "quic-base")]
     pub(crate) fn cache_time_of(address: &PeerName) -> Duration {
         if address.has_name() { NAME_CACHE_TIME } else { Duration::ZERO }
     }

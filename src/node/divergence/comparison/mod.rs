@@ -26,6 +26,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::state_hash;
 use crate::application::state_machine::Hashes;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
@@ -106,6 +107,7 @@ impl Comparison {
         let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
         HashOptions {
             version: cx.cluster_state.version(),
+            feature_level: cx.metadata().feature_level(),
             bytes_max: state_bytes_max(),
             if_small,
             if_unknown,
@@ -167,11 +169,10 @@ impl Comparison {
     ) {
         let mut marks = self.marks.iter();
         let Some((before, _, ours)) = marks.find(|(_, index, _)| *index == mark).copied() else { return };
-        let differ = |ours: Option<u64>, theirs: Option<u64>| {
-            ours.zip(theirs).is_some_and(|(ours, theirs)| ours != theirs)
-        };
-        let answers = differ(ours.answers, theirs.answers);
-        if answers || differ(ours.state, theirs.state) {
+        let level = cx.metadata().feature_level();
+        let answers = ours.answers.zip(theirs.answers).is_some_and(|(ours, theirs)| ours != theirs);
+        let states = ours.state.zip(theirs.state);
+        if answers || states.is_some_and(|(ours, theirs)| state_hash::differ(ours, theirs, level)) {
             self.report(cx, binary_versions, leader, supported, answers.then_some(before), mark);
         }
     }

@@ -199,10 +199,16 @@ impl<S: StateMachine> Node<S> {
 
     /// Hands a query on a frozen copy to the driver.
     fn begin_frozen_query(&mut self, id: RequestId, frozen: Frozen) {
-        let Some(job) = self.state.executor.begin_frozen(id, self.cx.applied) else {
-            return self.cx.refuse_request(id, Rejection::Busy);
-        };
+        let job = self.state.executor.next_frozen();
         let not_run = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
+        if !self.state.executor.begin_frozen(job, id, self.cx.applied) {
+            // Dropping a copy takes as long as making it, and runs the application's code.
+            self.cx.jobs.background.push_back(Work::on_copy(not_run.clone(), move || {
+                drop(frozen);
+                not_run
+            }));
+            return self.cx.refuse_request(id, Rejection::Busy);
+        }
         self.cx.jobs.background.push_back(Work::on_copy(not_run, move || {
             let outcome = match catch_panic(|| frozen.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::application::state_machine::{Decoder, Frozen, RestoreError, catch_panic};
+use crate::application::state_machine::{Decoder, Frozen, RestoreError, Verified, catch_panic};
 use crate::cluster_state::ledger::ClusterState;
 
 /// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
@@ -19,9 +19,9 @@ pub(in crate::node) fn verify(
     verifier: Option<Decoder>,
     version: u16,
     state: &[u8],
-) -> Result<(), RestoreError> {
-    let Some(verifier) = verifier else { return Ok(()) };
-    let decoded = catch_panic(|| verifier.decode(version, state).map(drop));
+) -> Result<Verified, RestoreError> {
+    let Some(verifier) = verifier else { return Ok(Verified::default()) };
+    let decoded = catch_panic(|| verifier.decode(version, state).map(|decoded| Verified::of(&decoded)));
     decoded.map_err(|text| RestoreError(format!("decoding the state panicked: {text}")))?
 }
 

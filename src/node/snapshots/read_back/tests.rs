@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::application::kv::WithMap;
 use crate::application::state_machine::Context;
-use crate::application::typed::{Replicated, Typed};
+use crate::application::typed::{Replicated, SnapshotFormat, Typed};
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Caller, Event, Request, StartError};
 use crate::raft::BIRTH;
@@ -143,4 +143,57 @@ fn a_forced_recovery_does_not_replace_the_log_with_a_state_that_cannot_be_read_b
     let recovery = durable.survive(id(1)).unwrap();
     durable.apply(&recovery.batch);
     assert!(matches!(cluster.start(1, machine()), Err(StartError::Snapshot(_))));
+}
+
+/// Serde loads the second variant as the first one.
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(untagged)]
+enum Account {
+    Open { owner: u8 },
+    Funded { owner: u8, balance: u64 },
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Bank {
+    accounts: Vec<Account>,
+    unordered: Unordered,
+}
+
+#[expect(clippy::disallowed_types, reason = "an application may use one against the advice")]
+type Unordered = std::collections::HashMap<u64, u64>;
+
+impl Replicated for Bank {
+    /// The balance of a new account, or 0 for many entries of the map.
+    type Command = u64;
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, balance: u64) {
+        match balance {
+            0 => self.unordered.extend((0..100).map(|key| (key, key))),
+            _ => self.accounts.push(Account::Funded { owner: 1, balance }),
+        }
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot_format(_version: u16) -> SnapshotFormat {
+        SnapshotFormat::Cbor
+    }
+}
+
+#[test]
+fn only_a_state_that_decodes_to_another_value_keeps_the_log() {
+    for (command, is_lossy) in [(100, true), (0, false)] {
+        let mut cluster = Cluster::form(vec![WithMap::new(Typed::<Bank>::default())]);
+        assert_eq!(cluster.propose(&Typed::<Bank>::command(&command), 1), 1);
+        cluster.pass(Duration::from_secs(2));
+        let is_reported = cluster.events.iter().any(|(_, event)| {
+            matches!(event, Event::StateUnreadable { reason, .. } if reason.contains("a different value"))
+        });
+        cluster.ask(1, Caller::Operator, Request::snapshot());
+        let has_log = cluster.disk(1).durable.snapshot.as_ref().unwrap().at == BIRTH;
+        assert_eq!((is_reported, has_log), (is_lossy, is_lossy), "{command}");
+    }
 }

@@ -102,9 +102,10 @@ impl Client {
             }
             poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
         };
-        let (report, written) = tokio::join!(biased; self.copy_cluster(sender, on_gap), write);
+        let (report, written) =
+            tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write);
         written?;
-        report
+        report?
     }
 
     async fn write_backup_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
@@ -117,8 +118,8 @@ impl Client {
                 .try_for_each(|bytes| file.write_all(&bytes))
                 .map(|()| file)
         });
-        let report = self.copy_cluster(sender, on_gap).await;
-        let (file, report) = (written.await.map_err(io::Error::other)??, report?);
+        let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
+        let (file, report) = (written.await.map_err(io::Error::other)??, report??);
         spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
         Ok(report)
     }

@@ -5,6 +5,7 @@ use core::time::Duration;
 use super::{ConsumeFailure, Consumer, fetcher, whole_batch};
 use crate::base::id::{LeaderEpoch, NodeId, Offset};
 use crate::base::time::WallSeconds;
+use crate::client::ClientError;
 use crate::client::{Discontinuity, PartitionError, Reader, RecordPosition, StartAt, Unanswered};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
@@ -105,6 +106,7 @@ impl Consumer {
     #[doc(alias("delete_records", "truncate", "trim"))]
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
         let client = self.target.partitions.client().clone();
+        let _write = client.begin_write().await.map_err(PartitionError::from)?;
         let until = client.now() + client.patience();
         let mut epoch = match self.reader.checked_in() {
             Some(epoch) => Some(epoch),
@@ -117,6 +119,11 @@ impl Consumer {
                         return Err(ConsumeFailure::TooLate(fenced.to_string()));
                     }
                     epoch = self.validate().await?;
+                }
+                Err(failure) if failure == PartitionError::from(ClientError::Closed).into() => {
+                    return Err(ConsumeFailure::TooLate(
+                        "the client was closed before the answer".to_owned(),
+                    ));
                 }
                 answer => return Ok(offsets_in(answer?)?.start),
             }
@@ -159,6 +166,7 @@ impl Consumer {
         epoch: Option<LeaderEpoch>,
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
+        self.check_open().await?;
         let expected =
             Expected { partition: self.position().map(RecordPosition::partition).or(self.id), epoch };
         if self.target.route().is_ok_and(|route| expected.partition.is_some_and(|id| id != route.partition)) {

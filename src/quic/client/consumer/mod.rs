@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use self::fetcher::Fetcher;
 use super::leader_request::{RequestOutcome, Target};
+use super::lifecycle::Stage;
 use crate::application::state_machine::catch_panic;
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
@@ -281,12 +282,17 @@ impl Consumer {
         wait: Duration,
         decode: Decode<T>,
     ) -> Result<Vec<T>, ConsumeFailure> {
+        self.check_open().await?;
         self.stopped = None;
         loop {
             if let Some(records) = self.step(bytes, wait, decode).await? {
                 return Ok(records);
             }
         }
+    }
+
+    async fn check_open(&self) -> Result<(), PartitionError> {
+        Ok(self.target.partitions.client().refuse_from(Stage::Stopping).await?)
     }
 
     /// Returns the reader's next question.
@@ -421,6 +427,7 @@ impl Consumer {
     /// Updates the client's metadata with a linearizable read.
     async fn refresh(&self) -> Result<(), ConsumeFailure> {
         let refreshed = self.target.partitions.refresh().await;
+        self.check_open().await?;
         refreshed.map(drop).map_err(|error| ConsumeFailure::TooLate(error.to_string()))
     }
 

@@ -15,6 +15,7 @@ use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, Watch
 use crate::quic::client::Client;
 use crate::quic::client::consumer::BYTES;
 use crate::quic::client::lease::Lease;
+use crate::quic::client::lifecycle::Stage;
 
 /// Pause after a failure, and between two looks at the number of partitions.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -22,22 +23,33 @@ const PAUSE: Duration = Duration::from_millis(500);
 const READ_AHEAD_BYTES: u32 = 64 * 1024 * 1024;
 
 pub(super) async fn run(shared: Arc<Shared>) {
+    let client = shared.positions.partitions.client();
     loop {
-        let ended = take_part(&shared).await;
+        let ended =
+            client.unless_closed(take_part(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
         {
             let mut state = shared.state();
             state.has_uncommitted |= state.member.take().is_some_and(|(group, _)| group.has_uncommitted());
             state.lags.clear();
             state.committed.get_or_insert(Err(ended.clone().err().unwrap_or(GroupFailure::Lost)));
             shared.wakes_program.notify_one();
-            if state.is_closing {
-                return state.closed = Some(ended);
+            if state.is_closing || client.has_reached(Stage::Draining) {
+                state.closed = Some(ended);
+                return shared.news.close();
             }
         }
-        sleep(PAUSE).await;
-        while is_evicted(&shared, &shared.state()) {
-            shared.wakes_task.notified().await;
+        tokio::select! {
+            biased;
+            () = client.reached(Stage::Draining) => {}
+            () = wait_to_rejoin(&shared) => {}
         }
+    }
+}
+
+async fn wait_to_rejoin(shared: &Shared) {
+    sleep(PAUSE).await;
+    while is_evicted(shared, &shared.state()) {
+        shared.wakes_task.notified().await;
     }
 }
 
@@ -53,7 +65,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let mut session = Session { shared, lease, tasks: JoinSet::new(), readers: BTreeMap::new() };
     let ended = session.drive().await;
     for number in session.readers.keys() {
-        let _ = shared.news.send(GroupEvent::Lost(*number));
+        shared.news.send(GroupEvent::Lost(*number));
     }
     if let Some(failure) = ended.as_ref().err().filter(|failure| !failure.is_temporary()) {
         shared.report(failure.clone());
@@ -79,6 +91,7 @@ impl Session<'_> {
         let (keys, session) = (positions.keys.clone(), self.lease.session().id());
         let group = Group::join(keys, session, shared.options.settings.clone(), partitions, client.now());
         shared.state().member = Some((group, self.lease.clone()));
+        let mut release = None;
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
@@ -119,7 +132,11 @@ impl Session<'_> {
             tokio::select! {
                 biased;
                 Some(done) = self.tasks.join_next() => input = done.ok().transpose()?,
-                () = self.lease.lost() => {
+                () = client.reached(Stage::Draining), if release.is_none() => {
+                    release = Some(client.begin_release());
+                    input = Some(GroupInput::Leave);
+                }
+                () = self.lease.expired() => {
                     return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
                 }
                 () = shared.wakes_task.notified() => {}
@@ -129,7 +146,7 @@ impl Session<'_> {
     }
 
     fn carry_out(&mut self, output: GroupOutput, partitions: u32) {
-        let (shared, session) = (self.shared, self.lease.session().clone());
+        let (shared, session) = (self.shared, self.lease.session().releasing());
         match output {
             GroupOutput::Scan(scan) => {
                 self.tasks.spawn(async move { session.client().scan(scan).await.map(GroupInput::Scanned) });
@@ -147,7 +164,7 @@ impl Session<'_> {
                 let reader = PartitionReader { shared: Arc::clone(shared), number, token, bytes };
                 let task = self.tasks.spawn(reader.run(position, Arc::clone(&continues)));
                 self.readers.insert(number, (task, continues));
-                let _ = shared.news.send(GroupEvent::Gained(number));
+                shared.news.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
                 if let Some((_, continues)) = self.readers.get(&number) {
@@ -158,7 +175,7 @@ impl Session<'_> {
                 if let Some((task, _)) = self.readers.remove(&number) {
                     task.abort();
                 }
-                let _ = shared.news.send(GroupEvent::Lost(number));
+                shared.news.send(GroupEvent::Lost(number));
             }
             GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),
         }

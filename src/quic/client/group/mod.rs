@@ -13,8 +13,10 @@ use tokio::task::AbortHandle;
 
 use self::lag::Lags;
 use super::consumer::ConsumeFailure;
+use super::events::Events;
 use super::group_positions::GroupPositions;
 use super::lease::Lease;
+use super::lifecycle::Stage;
 use super::partition_manager::PartitionManager;
 use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::base::id::Offset;
@@ -27,9 +29,6 @@ use crate::client::{
 };
 
 pub use self::options::GroupOptions;
-
-/// Maximum number of events that are buffered for a subscriber. A slower one misses the oldest.
-const NEWS_MAX: usize = 1024;
 
 /// The reason why a call of a [`GroupConsumer`] failed.
 ///
@@ -121,7 +120,8 @@ pub enum GroupEvent {
 /// how to get [at-most-once and exactly-once processing](crate::guide::partitions#delivery-guarantees).
 ///
 /// To stop, call [`finish`](Self::finish) and then [`close`](Self::close). A member that is dropped leaves without a
-/// final commit, so the next owners receive its uncommitted records again.
+/// final commit, so the next owners receive its uncommitted records again. When its client
+/// [shuts down](crate::Client::shutdown), the member commits the processed records and leaves.
 ///
 /// # Examples
 ///
@@ -165,7 +165,7 @@ struct Shared {
     state: Mutex<State>,
     wakes_task: Notify,
     wakes_program: Notify,
-    news: broadcast::Sender<GroupEvent>,
+    news: Events<GroupEvent>,
 }
 
 struct State {
@@ -222,6 +222,11 @@ impl Shared {
 
     fn now(&self) -> Instant {
         self.positions.partitions.client().now()
+    }
+
+    /// Fails once the client shuts down, which makes the member leave its group.
+    async fn check_open(&self) -> Result<(), GroupFailure> {
+        Ok(self.positions.partitions.client().refuse_from(Stage::Draining).await?)
     }
 
     /// Returns the time at which the member is evicted, unless the application calls for records.
@@ -303,7 +308,7 @@ impl GroupConsumer {
             lags,
         });
         let (wakes_task, wakes_program) = Default::default();
-        let news = broadcast::Sender::new(NEWS_MAX);
+        let news = Events::new();
         let shared = Arc::new(Shared { positions, options, state, wakes_task, wakes_program, news });
         let task = tokio::spawn(member::run(Arc::clone(&shared))).abort_handle();
         Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
@@ -335,6 +340,7 @@ impl GroupConsumer {
     }
 
     async fn receive(&mut self, stops_at_end: bool) -> Result<Option<GroupRecords>, GroupFailure> {
+        self.shared.check_open().await?;
         if let Some((group, _)) = &mut self.shared.state().member {
             let had_work = group.has_work();
             group.put_back();
@@ -344,6 +350,9 @@ impl GroupConsumer {
         let _polling = Polling::begin(&self.shared);
         self.shared.wakes_task.notify_one();
         let next = self.shared.wait_for(|state| {
+            if self.shared.positions.partitions.client().has_reached(Stage::Draining) {
+                return Some(Err(ClientError::Closed.into()));
+            }
             if let Some(failure) = state.failure.take() {
                 return Some(Err(failure));
             }
@@ -455,6 +464,7 @@ impl GroupConsumer {
             return Err(GroupFailure::Unfit);
         }
         let (shared, has_records) = (&self.shared, self.has_records);
+        shared.check_open().await?;
         let namespace = &shared.positions.partitions.client().namespace;
         let mut changes = Some(namespace.transaction(changes));
         // A commit whose call was cancelled may still be in progress.
@@ -501,7 +511,9 @@ impl GroupConsumer {
     pub async fn close(self) -> Result<(), GroupFailure> {
         let earlier = {
             let mut state = self.shared.state();
-            let earlier = if state.has_uncommitted { Err(GroupFailure::Lost) } else { Ok(()) };
+            let is_closed = self.shared.positions.partitions.client().has_reached(Stage::Draining);
+            let failure = if is_closed { ClientError::Closed.into() } else { GroupFailure::Lost };
+            let earlier = if state.has_uncommitted { Err(failure) } else { Ok(()) };
             if state.member.is_none() {
                 return earlier;
             }

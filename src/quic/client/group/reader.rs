@@ -133,7 +133,7 @@ impl PartitionReader {
         };
         if let Some(discontinuity) = went_on {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-            let _ = shared.news.send(GroupEvent::WentOn(number, discontinuity));
+            shared.news.send(GroupEvent::WentOn(number, discontinuity));
         } else {
             shared.report(GroupFailure::Partition { number, failure });
         }

@@ -3,12 +3,12 @@
 use core::time::Duration;
 use std::sync::{Arc, RwLock};
 
-use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use crate::base::id::LogIndex;
 use crate::base::primitives::unpoisoned;
 use crate::partition::metadata::{Delta, Metadata};
+use crate::quic::client::events::Events;
 use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
 
@@ -36,11 +36,16 @@ pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) copy: Arc<RwLock<Copy>>,
     pub(super) at: Signal<LogIndex>,
-    pub(super) news: broadcast::Sender<MetadataEvent>,
+    pub(super) news: Arc<Events<MetadataEvent>>,
 }
 
 impl Follower {
     pub(super) async fn run(self) {
+        let _ = self.client.unless_closed(self.follow()).await;
+        self.news.close();
+    }
+
+    async fn follow(&self) {
         loop {
             let after = self.at.get();
             match self.client.watch_metadata(after).await {
@@ -62,8 +67,7 @@ impl Follower {
                 let (_, deltas) = copy.metadata.replay(index, &command);
                 copy.at = index;
                 for delta in deltas {
-                    // There may be no subscriber.
-                    let _ = self.news.send(MetadataEvent::Changed(index, delta));
+                    self.news.send(MetadataEvent::Changed(index, delta));
                 }
             }
         }
@@ -75,7 +79,7 @@ impl Follower {
         let mut copy = unpoisoned(self.copy.write());
         if at > copy.at {
             *copy = Copy { at, metadata };
-            let _ = self.news.send(MetadataEvent::FetchedAnew(at));
+            self.news.send(MetadataEvent::FetchedAnew(at));
             self.at.set(at);
         }
     }

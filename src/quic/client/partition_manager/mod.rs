@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::follower::{Copy, Follower};
+use super::events::Events;
 use super::exchanges::Exchanges;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::base::knobs::Knob;
@@ -46,8 +47,6 @@ use crate::quic::signal::Signal;
 
 pub use self::follower::MetadataEvent;
 
-/// Maximum number of changes that are buffered for a slow subscriber.
-const NEWS_KEPT: usize = 1024;
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;
 /// Bytes of records that all consumers of a manager may read ahead.
@@ -219,7 +218,7 @@ pub struct PartitionManager {
     copy: Arc<RwLock<Copy>>,
     /// Log index that the copy corresponds to.
     at: Signal<LogIndex>,
-    news: broadcast::Sender<MetadataEvent>,
+    news: Arc<Events<MetadataEvent>>,
     follower: JoinHandle<()>,
     /// Updates the copy on a refresh, concurrently with that task.
     updates: Follower,
@@ -246,7 +245,7 @@ impl PartitionManager {
         let (at, metadata) = client.metadata().await?;
         let copy = Arc::new(RwLock::new(Copy { at, metadata }));
         let at = Signal::new(at);
-        let news = broadcast::channel(NEWS_KEPT).0;
+        let news = Arc::new(Events::new());
         let updates =
             Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
         let follower = tokio::spawn(updates.clone().run());
@@ -392,13 +391,14 @@ impl PartitionManager {
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
+        let client = self.client.begin_operation().await?;
         for (number, part) in changes.chunks(length).enumerate() {
             let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
             let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
             let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
-            let Outcome::Planned(plan) = self.order(command).await? else { continue };
+            let Outcome::Planned(plan) = self.order_through(&client, command).await? else { continue };
             begun = Some(plan);
         }
         Ok(begun)
@@ -537,17 +537,20 @@ impl PartitionManager {
     }
 
     /// Waits, without a timeout, until at least `count` nodes are active and can host replicas.
+    ///
+    /// It also returns when the client is closed.
     pub async fn wait_for_nodes(&self, count: usize) {
         let is_active = |metadata: &Metadata| {
             metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
         };
-        self.at.wait_for(|_| self.with_metadata(is_active).then_some(())).await;
+        let active = self.at.wait_for(|_| self.with_metadata(is_active).then_some(()));
+        let _ = self.client.unless_closed(active).await;
     }
 
     /// Subscribes to changes of the metadata.
     ///
     /// A subscriber that falls behind gets `RecvError::Lagged`, and should [read](Self::with_metadata) the metadata
-    /// again.
+    /// again. The channel closes with the client.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
         self.news.subscribe()
@@ -635,12 +638,16 @@ impl PartitionManager {
 
     /// Executes a command and waits until the local copy includes it.
     async fn order(&self, command: Command) -> Result<Outcome, PartitionError> {
+        self.order_through(&self.client, command).await
+    }
+
+    async fn order_through(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
         let deadline = Instant::now() + self.client.patience();
-        let ordered = self.client.propose_metadata(command).await?;
+        let ordered = client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
         let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
         // After a timeout the copy is only behind. The command itself has been executed.
-        let _ = timeout_at(deadline, seen).await;
+        let _ = timeout_at(deadline, self.client.unless_closed(seen)).await;
         Ok(ordered.answer?)
     }
 

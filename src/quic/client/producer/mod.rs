@@ -24,13 +24,16 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
-use self::queued::{Claim, Content, Queued};
+use self::queued::{Caller, Claim, Content, Queued};
 use self::writer::Writer;
+use super::connections::CLOSED;
 use super::leader_request::Target;
+use super::lifecycle::Stage;
 use super::rounds::Rounds;
 use crate::base::primitives::lock;
 use crate::base::rng::{Seed, Stream};
@@ -63,7 +66,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
 /// in any order. When 16,384 records are queued for one partition, further calls wait.
 ///
-/// Dropping the future of `send` does not withdraw a record that is already queued.
+/// Dropping the future of `send` does not withdraw a record that is already queued. A
+/// [shutdown](crate::Client::shutdown) waits for such records, too.
 ///
 /// # Examples
 ///
@@ -159,16 +163,23 @@ impl Producer {
     }
 
     async fn write(&self, partition: u32, content: Content) -> Result<Written, ProduceFailure> {
-        let (caller, written) = oneshot::channel();
+        let client = self.partitions.client();
+        let _write = client.begin_write().await.map_err(PartitionError::from)?;
+        let (result, written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
         let claim = Claim::default();
-        let waiting = Queued { content, deadline, claim: claim.clone(), caller };
+        let waiting = Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
         let queue = self.queue(partition);
         let queued = timeout_at(deadline, queue.send(waiting)).await;
         let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
-        queued.map_err(|_| too_late())?.map_err(|_| ProduceFailure::Ended)?;
+        let ended = || match client.has_reached(Stage::Closed) {
+            true if claim.take() => PartitionError::from(ClientError::Closed).into(),
+            true => ProduceFailure::Unknown(CLOSED.to_owned()),
+            false => ProduceFailure::Ended,
+        };
+        queued.map_err(|_| too_late())?.map_err(|_| ended())?;
         match timeout_at(deadline, written).await {
-            Ok(written) => written.map_err(|_| ProduceFailure::Ended)?,
+            Ok(written) => written.map_err(|_| ended())?,
             Err(_) if claim.take() => Err(too_late()),
             Err(_) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         }
@@ -192,7 +203,7 @@ impl Producer {
             let names = Seed::new(names.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), names);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
-            tokio::spawn(writer.run(receiver).instrument(span));
+            self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             sender
         };
         of.entry(partition).or_insert_with(begin).clone()

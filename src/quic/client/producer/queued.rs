@@ -10,6 +10,7 @@ use crate::base::id::{Offset, PartitionId};
 use crate::client::PartitionError;
 use crate::partition::records::{OpaqueBatch, Record};
 use crate::partition::replicas::io::PartitionRequestError;
+use crate::quic::client::lifecycle::Pending;
 
 /// The partition and offset of a record that a [`Producer`](crate::Producer) has written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -58,7 +59,11 @@ pub(super) enum Content {
 }
 
 /// The call that waits for the result.
-pub(super) type Caller = oneshot::Sender<Result<Written, ProduceFailure>>;
+pub(super) struct Caller {
+    pub(super) result: oneshot::Sender<Result<Written, ProduceFailure>>,
+    /// Makes a shutdown wait for the record, even if the call is cancelled.
+    pub(super) _write: Pending,
+}
 
 /// Claim on a record: either the writer puts it into a batch, or its sender times out.
 #[derive(Clone, Default)]

@@ -210,7 +210,7 @@ impl Writer {
                 offset: first.map(|first| first.plus(index)),
             };
             // The sender may have given up.
-            let _ = caller.send(result.clone().map(written));
+            let _ = caller.result.send(result.clone().map(written));
         }
     }
 }

@@ -8,6 +8,8 @@
 //! seed instead, so that a simulation is reproducible.
 
 pub(in crate::quic) mod joining;
+mod keys;
+mod provider;
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -17,7 +19,6 @@ use std::sync::{Arc, Mutex};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Runtime, VarInt};
-use ring::{hkdf, hmac};
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
@@ -28,6 +29,8 @@ use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
+use self::keys::{ResetKey, secrets};
+use self::provider::crypto_provider;
 use super::congestion::Congestion;
 use super::names::{Names, Resolver, SystemResolver};
 use super::trust::{Trust, verify};
@@ -263,6 +266,10 @@ impl ReloadableEndpoint {
         self.endpoint.sender().principal
     }
 
+    pub(in crate::quic) fn export_expiry(&self) {
+        export_expiry(&self.tls_settings.purpose, &lock(&self.endpoint.source).1);
+    }
+
     /// Uses these credentials for new connections, both to authenticate and to verify peers.
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
         let mut tls_settings = self.tls_settings.clone();
@@ -278,17 +285,6 @@ impl ReloadableEndpoint {
         export_expiry(&self.tls_settings.purpose, credentials);
         Ok(())
     }
-}
-
-/// Derives the seed of quinn's random values, and the key of address validation tokens.
-fn secrets(entropy: Seed) -> ([u8; 32], hkdf::Prk) {
-    let mut secrets = entropy.stream("quic endpoint", 0);
-    let mut key = || {
-        let mut bytes = [0; 32];
-        secrets.fill(&mut bytes);
-        bytes
-    };
-    (key(), hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key()))
 }
 
 /// Opens an endpoint, and returns it with the handle that replaces its credentials.
@@ -335,14 +331,6 @@ fn export_expiry(purpose: &EndpointRole, credentials: &Credentials) {
         let expires = f64::from(saturating_u32(expires));
         metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
     }
-}
-
-/// Returns the key for stateless resets, which depends only on the private key. So a node that restarts with the
-/// same one can notify its peers at once that their connections are lost.
-fn reset_key_of(secret: &[u8]) -> hmac::Key {
-    let salt = hmac::Key::new(hmac::HMAC_SHA256, b"rivven-cluster stateless reset");
-    let derived = hmac::sign(&salt, secret);
-    hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
 }
 
 /// The reason why a QUIC endpoint could not be opened.
@@ -550,7 +538,7 @@ fn in_tls(error: rustls::Error) -> CredentialsError {
 
 /// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
 fn endpoint_config(secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
-    let mut config = quinn::EndpointConfig::new(Arc::new(reset_key_of(secret)));
+    let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(secret)));
     let ids = entropy.stream("quic connection ids", 0);
     config.rng_seed(Some(secrets(entropy).0)).grease_quic_bit(false);
     config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
@@ -572,15 +560,6 @@ impl ConnectionIdGenerator for SeededConnectionIds {
     fn cid_lifetime(&self) -> Option<Duration> {
         None
     }
-}
-
-// `expect` would warn with earlier versions of rustls, including the one in Cargo.lock.
-#[allow(
-    deprecated,
-    reason = "rustls deprecates this from 0.23.48 on, because ring has no post-quantum key exchange"
-)]
-fn crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[cfg(test)]

@@ -48,9 +48,11 @@ impl<A: Application> World<A> {
             if let Some(what) = machine.state_machine().end_step() {
                 self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
             }
-            if machine.state_machine().has_blocked() {
-                self.checkers
-                    .broken(Rule::Resources, format!("node {id} calls its state machine on its own task"));
+            if let Some(place) = machine.state_machine().blocked_in() {
+                self.checkers.broken(
+                    Rule::Resources,
+                    format!("node {id} calls its state machine on its own task, at {place}"),
+                );
             }
             self.checkers.ends_step(id, machine, host.clock.local(self.now));
         }

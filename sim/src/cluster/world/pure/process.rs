@@ -128,7 +128,8 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
         let Program::Present(interface) = &self.program else { return None };
         let node = interface.node();
-        let node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched)?);
+        let machine = same_machine(node, app.machine_of(self.release), is_watched)?;
+        let node = restore(node.image()?, machine);
         Some(Process {
             release: self.release,
             effort: self.effort,
@@ -160,7 +161,7 @@ impl<M: StateMachine> Process<M> {
         let Some(image) = node.image() else { return 0 };
         let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
         let written = encode_image(&image);
-        *node = decode_image(&written).restore(machine);
+        *node = restore(decode_image(&written), machine);
         let again = node.image().expect("a restored node has nothing to say");
         assert_eq!(encode_image(&again), written, "a restored node has the same image");
         written.len()
@@ -432,6 +433,16 @@ fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: b
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");
     Some(machine.with_records_of(node.state_machine()))
+}
+
+/// Restores a node. One that may still found a cluster needs its initial state again, which no image has.
+fn restore<M: StateMachine>(image: Image, machine: Recorded<M>) -> Node<Recorded<M>> {
+    let is_offloaded = !machine.runs_inline();
+    let mut node = image.restore(machine);
+    if is_offloaded && node.standing().is_none() {
+        node.defer_calls();
+    }
+    node
 }
 
 // Outside of the generic code, these two are not compiled again for each application.

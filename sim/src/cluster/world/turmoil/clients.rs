@@ -19,7 +19,7 @@ use super::worker::Worker;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::workload::stage::WorkloadEnvironment;
+use crate::cluster::workload::stage::{Actor, WorkloadEnvironment};
 use crate::cluster::world::identities::{Holder, cluster};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
@@ -62,18 +62,30 @@ impl WorkloadEnvironment for ClientHost {
     }
 }
 
+/// Returns the actor of the application in the process of a node. It uses only the client of that node.
+pub(super) fn embedded_actor<A>(shared: &Shared<A>, node: u64, seed: Seed) -> Actor {
+    let mut actor = shared.stage.actor(&site(shared, Vec::new()), seed);
+    actor.node = Some(node);
+    actor
+}
+
+fn site<A>(shared: &Shared<A>, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
+    let (wires, renewals, enrolled) = (shared.wires.clone(), shared.renewals, shared.enrolled.clone());
+    Arc::new(ClientHost { wires, renewals, addresses, enrolled })
+}
+
 /// Runs all clients until their work is done.
 pub(super) async fn run_clients<A>(shared: Shared<A>, scenario: Scenario) -> Result<(), Box<dyn Error>>
 where
     A: Application + Send + 'static,
     A::Memory: Send,
 {
-    let Shared { seed, shape, app, wires, renewals, enrolled, stage, history, trace, .. } = shared;
+    let Shared { seed, shape, app, stage, history, trace, .. } = shared.clone();
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved = Names { have_moved: true, ..Names::default() };
     let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
     let addresses = all(Names::default()).chain(all(moved).filter(|_| relocates)).collect();
-    let site: Arc<dyn WorkloadEnvironment> = Arc::new(ClientHost { wires, renewals, addresses, enrolled });
+    let site = site(&shared, addresses);
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &stage, &site).run());
     for number in 1..=shape.clients {

@@ -15,6 +15,7 @@ use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{LaunchError, NodeBuilder, Parts, RaftNode, RaftNodeError};
 use tokio::sync::Notify;
 
+use super::clients::embedded_actor;
 use super::clock::sim_nanos;
 use super::disk::SimDisk;
 use super::net::host_name;
@@ -27,6 +28,7 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Recorded};
+use crate::cluster::workload::embedder::Embedder;
 use crate::cluster::world::identities::{Holder, owner};
 use crate::cluster::world::listing::has_forgotten;
 use crate::kit::faults::{FaultKind, Host};
@@ -143,38 +145,63 @@ where
     let probe = Probe::new(host, shared.clone(), recording);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
-    let node = RaftNode::start_simulated(builder, parts, own_client, spawn, machine, probe).await;
+    let node = RaftNode::start_simulated(builder, parts, own_client, spawn, machine, probe);
     lock(&hardware.disk).database.settle();
-    let mut node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
+    let node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
     let priority = shared.shape.priority(lock(&shared.roster).id(host));
     if priority > 0 {
         // A node that has halted already says so below.
         node.set_priority(priority).await.ok();
     }
-    let (stop, renewal) =
-        (Arc::new(Notify::new()), shared.renewals.follow(holder, node.certificate_reloader().clone(), seed));
+    let (watched, stop) = (node.watched(), Arc::new(Notify::new()));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
-    let watched = node.watched();
-    let is_dropped = shared.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
-    let ended = tokio::select! {
-        biased;
-        ended = node.stopped() => Some(ended),
-        () = stop.notified() => None,
-        () = renewal => unreachable!("it waits for ever"),
-    };
-    let ended = match ended {
-        None if !is_dropped => Some(node.shutdown().await),
-        ended => {
-            drop(node);
-            ended
-        }
-    };
+    let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
+    let embedder = (shared.shape.has_embedder && shared.app.coordinates()).then(|| {
+        Embedder::new(
+            embedded_actor(&shared, host, seed),
+            node.client().clone(),
+            host,
+            Arc::clone(&hardware.past),
+        )
+    });
+    let drops = shared.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
+    let ended = serve(node, embedder, &stop, renewal, drops).await;
     check_end(&shared.checkers, host, watched).await;
     Ok(match ended {
         Some(ended) => {
             ended.map_or_else(|error| exit_of(&shared, host, &hardware, error), |()| Exit::ShutDown)
         }
         None => Exit::Failed("its owner has dropped it".to_owned()),
+    })
+}
+
+/// Runs the application of a process until its node ends. Returns `None` if it `drops` the node at `stop`.
+async fn serve(
+    node: RaftNode,
+    mut embedder: Option<Embedder>,
+    stop: &Notify,
+    renewal: impl Future<Output = ()>,
+    drops: bool,
+) -> Option<Result<(), RaftNodeError>> {
+    let works = async {
+        match &mut embedder {
+            Some(embedder) if node.wait_ready().await.is_ok() => embedder.work().await,
+            Some(_) | None => core::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = node.stopped() => return Some(ended),
+        () = stop.notified() => {}
+        () = renewal => unreachable!("it waits for ever"),
+        () = works => unreachable!("it waits for ever"),
+    }
+    if drops {
+        return None;
+    }
+    Some(match embedder {
+        Some(embedder) => embedder.shut_down(node.shutdown()).await,
+        None => node.shutdown().await,
     })
 }
 

@@ -136,6 +136,7 @@ where
             started: Arc::default(),
             certificate: Arc::default(),
             stop: Arc::default(),
+            past: Arc::default(),
         });
         let hardware = hardware.collect();
         let roster = Roster::new(scenario, &app);

@@ -18,6 +18,7 @@ use crate::cluster::checkers::Checkers;
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::observe::recording::Recordings;
 use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::embedder::Past;
 use crate::cluster::workload::history::History;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::disk::NodeDisk;
@@ -61,6 +62,8 @@ pub(super) struct Hardware {
     pub(super) certificate: Arc<Mutex<u64>>,
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop: Arc<Mutex<Weak<Notify>>>,
+    /// What the application on this host remembers.
+    pub(super) past: Arc<Mutex<Past>>,
 }
 
 /// Credentials that nodes have received in a token exchange.

@@ -1,6 +1,6 @@
 //! Tokens, admissions and the replacement of members, on whole nodes in memory.
 
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use crypto::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
 use crate::application::kv::KeyValue;

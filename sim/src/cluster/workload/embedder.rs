@@ -1,0 +1,210 @@
+//! An application that holds a lock, writes keys and records, and is shut down in the middle of that.
+//!
+//! In the turmoil world it runs in the process of each node, on the node's client. In the pure world it has a client of its own.
+//!
+//! | After a graceful shutdown | Rule |
+//! |---|---|
+//! | each call that was in flight has succeeded | that of the run's trial |
+//! | the next process gets the lock at once | the same |
+//! | each call of each object fails at once with `Closed` | `clients` |
+
+use core::fmt::Debug;
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::client::{
+    ClientError, ConsumeFailure, PartitionError, ProduceFailure, ProducerSettings, StartAt,
+};
+use rivven_cluster::kv::Range;
+use rivven_cluster::node::Caller;
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::primitives::lock;
+use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::records;
+use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use crate::cluster::checkers::{Needs, Rule};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+
+/// Time in which a call counts as failing at once.
+const AT_ONCE: Duration = Duration::from_millis(10);
+
+/// What a process knows of the earlier ones on its host.
+#[derive(Default)]
+pub(crate) struct Past {
+    /// Time in nanoseconds at which the last one began a shutdown that has to release its lock.
+    released: Option<u64>,
+    /// Number of records that they have sent.
+    sent: u64,
+}
+
+/// One process of the application.
+pub(crate) struct Embedder {
+    actor: Actor,
+    client: Client,
+    /// Name of its lock and its key, which the next process on its host uses, too.
+    name: String,
+    past: Arc<Mutex<Past>>,
+    guard: Option<LockGuard>,
+    watch: Option<Watch>,
+    manager: Option<Arc<PartitionManager>>,
+    in_flight: JoinSet<()>,
+}
+
+/// Runs one process after the other, each with a new client.
+pub(super) async fn redeploy(actor: Actor) {
+    let past = Arc::default();
+    actor.wait_until(3000).await;
+    while !actor.is_over() {
+        let client = actor.open(Caller::Client);
+        let mut embedder = Embedder::new(actor.clone(), client.clone(), 0, Arc::clone(&past));
+        tokio::select! {
+            biased;
+            () = actor.pause(500, 3000) => {}
+            never = embedder.work() => never,
+        }
+        embedder.shut_down(client.shutdown()).await;
+    }
+}
+
+impl Embedder {
+    pub(crate) fn new(actor: Actor, client: Client, host: u64, past: Arc<Mutex<Past>>) -> Embedder {
+        let (name, client) = (format!("embedder {host}"), client.with_timeout(actor.timeout()));
+        let (guard, watch, manager, in_flight) = Default::default();
+        Embedder { actor, client, name, past, guard, watch, manager, in_flight }
+    }
+
+    /// Works until this future is dropped.
+    pub(crate) async fn work<T>(&mut self) -> T {
+        while !self.actor.is_over() {
+            if self.actor.works_on(Traffic::Log) {
+                self.open_objects().await;
+                self.begin_writes();
+            } else {
+                self.guard = None;
+            }
+            while self.in_flight.join_next().await.transpose().expect("a write does not panic").is_some() {}
+            self.actor.pause(200, 800).await;
+        }
+        self.guard = None;
+        self.manager = None;
+        core::future::pending().await
+    }
+
+    async fn open_objects(&mut self) {
+        let (actor, client) = (&self.actor, &self.client);
+        if self.guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
+            self.guard = self.take_lock().await;
+        }
+        if self.watch.is_none() {
+            self.watch = actor.call(client.watch(Range::key("never written"), None)).await.ok();
+        }
+        if self.manager.is_none() && actor.shape().beat_interval > 0 {
+            self.manager = records::open_manager(actor, client, Phase::Over).await;
+        }
+    }
+
+    async fn take_lock(&self) -> Option<LockGuard> {
+        let (actor, handover) = (&self.actor, lock(&self.past).released.take());
+        let lease = actor.call(self.client.lease(draw_lifetime(actor))).await.ok()?;
+        let taken = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
+        if let Some(began) = handover {
+            let is_held = matches!(taken, Err(ClientError::NotFree));
+            let failure = is_held.then(|| format!("{} has shut down without releasing its lock", self.name));
+            actor.report_call(began, Needs::Quorum, failure);
+        }
+        taken.ok()
+    }
+
+    /// Begins to write a key and some records. The guard proves that the client needs no other request before them.
+    fn begin_writes(&mut self) {
+        let actor = &self.actor;
+        if self.guard.is_some() && actor.works_on(Traffic::Log) {
+            let (actor, client, key) = (actor.clone(), self.client.clone(), self.name.clone());
+            self.in_flight.spawn(async move { actor.demand(client.put(key, "running")).await });
+        }
+        let Some(manager) = self.manager.as_ref().filter(|_| actor.works_on(Traffic::Records)) else {
+            return;
+        };
+        let Some((topic, _)) = records::choose(actor, manager) else { return };
+        let settings =
+            ProducerSettings { timeout: actor.timeout(), batch_records: 2, ..ProducerSettings::default() };
+        let producer = Arc::new(Producer::new(Arc::clone(manager), &topic, settings));
+        for _ in 0..=actor.below(4) {
+            let mut past = lock(&self.past);
+            past.sent += 1;
+            let record =
+                Record { key: None, value: format!("record {}/{} ", actor.number, past.sent).into() };
+            let sending =
+                records::send(actor.clone(), Arc::clone(&producer), topic.clone(), Acks::All, None, record);
+            self.in_flight.spawn(async { _ = sending.await });
+        }
+    }
+
+    /// Awaits `shutdown` with writes in flight, and then tries all objects.
+    pub(crate) async fn shut_down<T>(mut self, shutdown: impl Future<Output = T>) -> T {
+        self.begin_writes();
+        sleep(Duration::from_millis(1)).await;
+        while self.in_flight.try_join_next().is_some() {}
+        if !self.in_flight.is_empty() {
+            self.actor.reach(Mark::ShutDownUnderLoad);
+        }
+        let (began, guard) = (self.actor.moment().now, self.guard.take());
+        let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
+        // The application cancels its work, or lets the shutdown do that.
+        let guard = guard.filter(|_| self.actor.one_in(2));
+        let works = async {
+            if let Some(guard) = guard {
+                guard.lost().await;
+            }
+        };
+        let (ended, ()) = tokio::join!(biased; shutdown, works);
+        lock(&self.past).released = had_lock.then_some(began);
+        self.try_all_objects().await;
+        ended
+    }
+
+    async fn try_all_objects(mut self) {
+        let (actor, client) = (&self.actor, &self.client);
+        let ended = async { while self.in_flight.join_next().await.is_some() {} };
+        if timeout(AT_ONCE, ended).await.is_err() {
+            actor.report(WorkloadEvent::Violated(
+                Rule::Clients,
+                "a write outlasts the shutdown of its client".to_owned(),
+            ));
+        }
+        let closed = || PartitionError::from(ClientError::Closed);
+        expect(actor, "get", client.get("key"), ClientError::Closed).await;
+        expect(actor, "put", client.put("key", "value"), ClientError::Closed).await;
+        expect(actor, "lock", client.lock("lock", Duration::from_secs(1)), ClientError::Closed).await;
+        if let Some(watch) = &mut self.watch {
+            expect(actor, "Watch::next", watch.next(), ClientError::Closed).await;
+        }
+        let Some(manager) = self.manager else { return };
+        let producer = Producer::new(Arc::clone(&manager), "topic", ProducerSettings::default());
+        let record = Record { key: None, value: "late".into() };
+        expect(actor, "Producer::send_to", producer.send_to(0, record), ProduceFailure::from(closed())).await;
+        let mut consumer = Consumer::new(manager, "topic", 0, StartAt::Earliest);
+        expect(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed())).await;
+    }
+}
+
+/// Checks that a call fails at once with this error.
+async fn expect<T, E: Debug + PartialEq>(
+    actor: &Actor,
+    name: &str,
+    call: impl Future<Output = Result<T, E>>,
+    error: E,
+) {
+    let outcome = timeout(AT_ONCE, call).await.map(|result| result.map(drop));
+    if outcome != Ok(Err(error)) {
+        actor.report(WorkloadEvent::Violated(
+            Rule::Clients,
+            format!("after a shutdown, {name} ends with {outcome:?}"),
+        ));
+    }
+}

@@ -1,0 +1,84 @@
+//! A hash of a value that ignores the order within its maps and sequences, so that two equal `HashMap`s have the same.
+
+use core::fmt;
+
+use serde::Serialize;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Returns the hash of a value, or `None` if CBOR cannot describe it.
+pub(super) fn unordered(value: &impl Serialize) -> Option<u64> {
+    let mut described = Vec::new();
+    ciborium::into_writer(value, &mut described).ok()?;
+    ciborium::from_reader(&described[..]).ok().map(|Digest(hash)| hash)
+}
+
+struct Digest(u64);
+
+impl<'de> Deserialize<'de> for Digest {
+    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Digest, D::Error> {
+        value.deserialize_any(DigestVisitor).map(Digest)
+    }
+}
+
+struct DigestVisitor;
+
+impl<'de> Visitor<'de> for DigestVisitor {
+    type Value = u64;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<u64, E> {
+        self.visit_u128(value.into())
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<u64, E> {
+        self.visit_i128(value.into())
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<u64, E> {
+        self.visit_u128(value.into())
+    }
+
+    fn visit_i128<E: Error>(self, value: i128) -> Result<u64, E> {
+        self.visit_bytes(&value.to_le_bytes())
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<u64, E> {
+        self.visit_bytes(&value.to_le_bytes())
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<u64, E> {
+        self.visit_bytes(&value.to_le_bytes())
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<u64, E> {
+        self.visit_bytes(value.as_bytes())
+    }
+
+    fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<u64, E> {
+        Ok(xxh3_64(value))
+    }
+
+    fn visit_none<E: Error>(self) -> Result<u64, E> {
+        Ok(0)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<u64, A::Error> {
+        let mut sum = 0_u64;
+        while let Some(Digest(item)) = items.next_element()? {
+            sum = sum.wrapping_add(item);
+        }
+        self.visit_u64(sum)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
+        let mut sum = 0_u64;
+        while let Some((Digest(key), Digest(value))) = entries.next_entry()? {
+            sum = sum.wrapping_add(xxh3_64_with_seed(&value.to_le_bytes(), key));
+        }
+        self.visit_u64(sum)
+    }
+}

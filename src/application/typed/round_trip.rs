@@ -1,0 +1,61 @@
+//! Checks that a snapshot of a typed state decodes to the value that was encoded.
+//!
+//! A state need not implement `PartialEq`, and has fields that are not replicated. So the decoded state is encoded again,
+//! and the two encodings are compared. Those of a `HashMap` differ in their order, and so do those of a `load` that confuses
+//! two fields. Only the latter changes the value again in a second round trip.
+
+use super::format::is_cbor_of;
+use super::{Replicated, digest};
+use crate::application::state_machine::{Encoding, RestoreError};
+use crate::base::codec;
+
+/// Number of further loads that must agree before a reordering counts as a change of the value.
+const CONTROL_LOADS: usize = 16;
+
+/// Returns the encoding of a snapshot that survives a round trip.
+pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Encoding, RestoreError> {
+    let decoded = T::load(version, snapshot)?;
+    if codec::is_encoding_of(&decoded, snapshot) {
+        return Ok(Encoding::Standard);
+    }
+    let again = decoded.save(version);
+    let encoding = if is_cbor_of(&decoded, &again) {
+        Encoding::Cbor
+    } else if codec::is_encoding_of(&decoded, &again) {
+        Encoding::Standard
+    } else {
+        Encoding::Custom
+    };
+    if again == snapshot || (is_reordering(&again, snapshot) && keeps_its_value(decoded, version, &again)?) {
+        return Ok(encoding);
+    }
+    let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
+    Err(RestoreError(format!(
+        "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
+         look for an `untagged` enum whose earlier variant matches a later one, or a field that `load` skips or misreads",
+        again.len(),
+        snapshot.len()
+    )))
+}
+
+/// Returns whether a state equals the one that its snapshot decodes to, apart from the order within its collections.
+fn keeps_its_value<T: Replicated>(state: T, version: u16, snapshot: &[u8]) -> Result<bool, RestoreError> {
+    let before = digest::unordered(&state);
+    drop(state);
+    let load = || T::load(version, snapshot).map(|state| digest::unordered(&state));
+    let after = load()?;
+    // A difference proves nothing if the same bytes load differently, as with a field that `load` takes from a clock.
+    Ok(before == after || (0..CONTROL_LOADS).any(|_| load().is_ok_and(|again| again != after)))
+}
+
+/// Returns whether two encodings have the same bytes in any order, as those of two equal `HashMap`s do.
+fn is_reordering(first: &[u8], second: &[u8]) -> bool {
+    let histogram = |bytes: &[u8]| {
+        let mut counts = [0_usize; 256];
+        for byte in bytes {
+            counts[usize::from(*byte)] += 1;
+        }
+        counts
+    };
+    histogram(first) == histogram(second)
+}

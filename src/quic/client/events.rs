@@ -1,0 +1,34 @@
+//! A broadcast channel that can be closed while its sender is shared.
+
+use std::sync::Mutex;
+
+use tokio::sync::broadcast;
+
+use crate::base::primitives::lock;
+
+/// Maximum number of events that are buffered for a subscriber. A slower one misses the oldest.
+const BUFFERED_MAX: usize = 1024;
+
+pub(super) struct Events<T>(Mutex<Option<broadcast::Sender<T>>>);
+
+impl<T: Clone> Events<T> {
+    pub(super) fn new() -> Events<T> {
+        Events(Mutex::new(Some(broadcast::Sender::new(BUFFERED_MAX))))
+    }
+
+    pub(super) fn send(&self, event: T) {
+        if let Some(sender) = &*lock(&self.0) {
+            // There may be no subscriber.
+            let _ = sender.send(event);
+        }
+    }
+
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<T> {
+        lock(&self.0).as_ref().map_or_else(|| broadcast::channel(1).1, broadcast::Sender::subscribe)
+    }
+
+    /// Lets present and future subscribers get `RecvError::Closed`.
+    pub(super) fn close(&self) {
+        *lock(&self.0) = None;
+    }
+}

@@ -1,0 +1,138 @@
+//! The stages of a client's shutdown, and the work that it waits for.
+//!
+//! | Stage | New writes | Retries, reads and releases | Attempts in flight | Leases |
+//! |---|---|---|---|---|
+//! | `Open` | yes | yes | continue | valid |
+//! | `Draining` | no | yes | continue | reported as lost |
+//! | `Stopping` | no | no | continue | reported as lost |
+//! | `Closed` | no | no | are lost | reported as lost |
+//!
+//! `Stopping` keeps outcomes known: a write that finds no leader ends between two attempts, and not in the middle of one.
+//!
+//! A lease that the application still holds is not revoked, because the work that it protects may be running.
+
+use core::sync::atomic::{AtomicU8, AtomicUsize, Ordering::SeqCst};
+use core::time::Duration;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+/// Time in which the application can drop the guards and leases that were reported as lost.
+const RELEASE_TIME: Duration = Duration::from_millis(500);
+/// Time after which writes and releases are no longer retried. It covers a failover.
+const RETRY_TIME: Duration = Duration::from_secs(5);
+/// Time after which their last attempts are abandoned.
+const DRAIN_TIME: Duration = Duration::from_secs(10);
+
+/// How far a client has come in its shutdown.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Stage {
+    Draining,
+    Stopping,
+    Closed,
+}
+
+impl Stage {
+    /// Returns its position. That of an open client is 0.
+    fn number(self) -> u8 {
+        match self {
+            Stage::Draining => 1,
+            Stage::Stopping => 2,
+            Stage::Closed => 3,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    stage: AtomicU8,
+    has_advanced: Notify,
+    /// The writes, records and releases that have not ended.
+    pub(super) writes: Tally,
+    /// The leases that the application has not dropped.
+    pub(super) leases: Tally,
+}
+
+impl Lifecycle {
+    pub(super) fn has_reached(&self, stage: Stage) -> bool {
+        self.stage.load(SeqCst) >= stage.number()
+    }
+
+    pub(super) async fn reached(&self, stage: Stage) {
+        wait_until(&self.has_advanced, || self.has_reached(stage)).await;
+    }
+
+    pub(super) fn advance(&self, stage: Stage) {
+        self.stage.fetch_max(stage.number(), SeqCst);
+        self.has_advanced.notify_waiters();
+    }
+
+    /// Counts a new write, unless the shutdown has begun.
+    pub(super) fn admit(&self) -> Option<Pending> {
+        // In this order, a shutdown either waits for the write or is seen by it.
+        let write = self.writes.begin();
+        (!self.has_reached(Stage::Draining)).then_some(write)
+    }
+
+    /// Runs `work` until the client is closed. Returns `None` if that happens first.
+    pub(super) async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.reached(Stage::Closed) => None,
+            output = work => Some(output),
+        }
+    }
+
+    /// Refuses new writes, and waits for the others.
+    pub(super) async fn drain(&self) {
+        let began = Instant::now();
+        self.advance(Stage::Draining);
+        let _ = timeout_at(began + RELEASE_TIME, self.leases.ended()).await;
+        let _ = timeout_at(began + RETRY_TIME, self.writes.ended()).await;
+        self.advance(Stage::Stopping);
+        let _ = timeout_at(began + DRAIN_TIME, self.writes.ended()).await;
+    }
+}
+
+/// Counts things that a shutdown waits for.
+#[derive(Default)]
+pub(super) struct Tally(Arc<Count>);
+
+#[derive(Default)]
+struct Count {
+    pending: AtomicUsize,
+    is_zero: Notify,
+}
+
+/// Counts in a [`Tally`] until it is dropped.
+pub(super) struct Pending(Arc<Count>);
+
+impl Tally {
+    pub(super) fn begin(&self) -> Pending {
+        self.0.pending.fetch_add(1, SeqCst);
+        Pending(Arc::clone(&self.0))
+    }
+
+    async fn ended(&self) {
+        wait_until(&self.0.is_zero, || self.0.pending.load(SeqCst) == 0).await;
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if self.0.pending.fetch_sub(1, SeqCst) == 1 {
+            self.0.is_zero.notify_waiters();
+        }
+    }
+}
+
+async fn wait_until(changes: &Notify, holds: impl Fn() -> bool) {
+    loop {
+        let changed = changes.notified();
+        if holds() {
+            return;
+        }
+        changed.await;
+    }
+}

@@ -1,0 +1,39 @@
+//! Treats a call that consists of several requests, such as a change of the members, as one write.
+//!
+//! A shutdown waits for all of its requests. Once one of them may have changed something, no error says that nothing has.
+
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::lifecycle::Pending;
+use crate::client::ClientError;
+
+pub(super) struct Operation {
+    _write: Pending,
+    has_changed: AtomicBool,
+}
+
+impl Operation {
+    pub(super) fn new(write: Pending) -> Operation {
+        Operation { _write: write, has_changed: AtomicBool::new(false) }
+    }
+
+    /// Records the result of one request, and returns what it means for the whole call.
+    pub(super) fn conclude<T>(
+        &self,
+        is_read: bool,
+        result: Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        if !is_read && matches!(result, Ok(_) | Err(ClientError::Unknown(_))) {
+            self.has_changed.store(true, Relaxed);
+        }
+        match result {
+            Err(ClientError::Closed) if self.has_changed.load(Relaxed) => {
+                Err(ClientError::Unknown("the client was closed before the change was confirmed".to_owned()))
+            }
+            Err(ClientError::Unavailable(reason)) if self.has_changed.load(Relaxed) => {
+                Err(ClientError::Unknown(reason))
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Closes a [`Client`], at once or after its [drain](super::lifecycle), and ends its tasks.
+
+use std::sync::{Arc, Weak};
+
+use tokio::runtime::Handle;
+use tokio::task::{AbortHandle, yield_now};
+
+use super::lifecycle::{Pending, Stage};
+use super::operation::Operation;
+use super::{Client, Shared, Wire};
+use crate::client::{ClientError, Namespace};
+use crate::quic::connection::closing::ClosedEndpoint;
+
+/// # Shutting down
+impl Client {
+    /// Shuts this client and all of its clones down gracefully.
+    ///
+    /// Writes and records in flight complete, and dropped locks and leases are released. That takes at most 10 s. All other
+    /// calls, also those of producers, consumers and watches, then fail with [`ClientError::Closed`]. The guide
+    /// [has the details](crate::guide::embedding#shut-down).
+    ///
+    /// [`RaftNode::shutdown`](crate::RaftNode::shutdown) does this for the clients of its node. If this future is dropped,
+    /// the client accepts no further write; call this again or [`close`](Self::close).
+    pub async fn shutdown(&self) {
+        if let Some(endpoint) = self.drain_and_close().await {
+            endpoint.notify_nodes().await;
+        }
+    }
+
+    /// Closes this client and all of its clones at once.
+    ///
+    /// The outcome of writes in flight is unknown, and locks are held until their leases expire. Later calls fail with
+    /// [`ClientError::Closed`].
+    pub fn close(&self) {
+        self.close_now();
+    }
+
+    pub(in crate::quic) async fn drain_and_close(&self) -> Option<ClosedEndpoint> {
+        self.shared.lifecycle.drain().await;
+        self.close_now()
+    }
+
+    fn close_now(&self) -> Option<ClosedEndpoint> {
+        self.shared.lifecycle.advance(Stage::Closed);
+        self.shared.renewal.end();
+        #[cfg(feature = "config-base")]
+        crate::base::primitives::lock(&self.shared.tasks).abort_all();
+        match &self.shared.wire {
+            Wire::Quic(connections) => connections.close(),
+            Wire::Simulated(transport, _) => {
+                transport.close();
+                None
+            }
+        }
+    }
+
+    pub(super) fn has_reached(&self, stage: Stage) -> bool {
+        self.shared.lifecycle.has_reached(stage)
+    }
+
+    pub(super) async fn reached(&self, stage: Stage) {
+        self.shared.lifecycle.reached(stage).await;
+    }
+
+    /// Fails if the shutdown has reached a stage.
+    pub(super) async fn refuse_from(&self, stage: Stage) -> Result<(), ClientError> {
+        if self.has_reached(stage) { refuse().await } else { Ok(()) }
+    }
+
+    /// Admits a new write. A shutdown waits until the result is dropped.
+    pub(super) async fn begin_write(&self) -> Result<Pending, ClientError> {
+        match self.shared.lifecycle.admit() {
+            Some(write) => Ok(write),
+            None => refuse().await,
+        }
+    }
+
+    /// Admits a write of several requests, and returns the client that sends them. Drop it when the call ends.
+    pub(super) async fn begin_operation(&self) -> Result<Client, ClientError> {
+        if self.operation.is_some() {
+            return Ok(self.clone());
+        }
+        let operation = Operation::new(self.begin_write().await?);
+        Ok(Client { operation: Some(Arc::new(operation)), ..self.clone() })
+    }
+
+    /// Counts a write that releases something, and that a draining client therefore still sends.
+    pub(super) fn begin_release(&self) -> Pending {
+        self.shared.lifecycle.writes.begin()
+    }
+
+    /// Runs `work` until the client is closed.
+    pub(super) async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
+        self.shared.lifecycle.unless_closed(work).await.ok_or(ClientError::Closed)
+    }
+
+    /// Spawns a task that ends when the client is closed.
+    pub(super) fn spawn(
+        &self,
+        runtime: &Handle,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        let shared = Arc::clone(&self.shared);
+        runtime.spawn(async move { shared.lifecycle.unless_closed(task).await }).abort_handle()
+    }
+
+    /// Spawns a task that releases something. A shutdown waits for it.
+    pub(super) fn spawn_release(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
+        let release = self.begin_release();
+        self.spawn(runtime, async move {
+            // The task may hold the last clone of a lease, whose own release has to begin before this one ends.
+            task.await;
+            drop(release);
+        });
+    }
+
+    pub(in crate::quic) fn downgrade(&self) -> WeakClient {
+        WeakClient(Arc::downgrade(&self.shared))
+    }
+}
+
+/// Returns the error of a closed client. It yields first, so that a caller that retries every error cannot block its thread.
+async fn refuse<T>() -> Result<T, ClientError> {
+    yield_now().await;
+    Err(ClientError::Closed)
+}
+
+/// A reference to a client that does not keep it open.
+pub(in crate::quic) struct WeakClient(Weak<Shared>);
+
+impl WeakClient {
+    pub(in crate::quic) fn upgrade(&self) -> Option<Client> {
+        let (namespace, patience) = (Namespace::default(), super::DEFAULT_TIMEOUT);
+        self.0.upgrade().map(|shared| Client { shared, namespace, patience, operation: None })
+    }
+}

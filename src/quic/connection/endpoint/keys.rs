@@ -1,0 +1,90 @@
+//! The keys of an endpoint's stateless resets and address validation tokens.
+//!
+//! quinn implements its traits only for the keys of ring if any crate of the application enables that library. These
+//! types implement them for the library that this crate uses.
+
+use crypto::{aead, hkdf, hmac};
+use quinn::crypto::{AeadKey, CryptoError, HandshakeTokenKey, HmacKey};
+
+use crate::base::rng::Seed;
+
+/// Derives the seed of quinn's random values, and the key of address validation tokens.
+pub(super) fn secrets(entropy: Seed) -> ([u8; 32], TokenKey) {
+    let mut secrets = entropy.stream("quic endpoint", 0);
+    let mut key = || {
+        let mut bytes = [0; 32];
+        secrets.fill(&mut bytes);
+        bytes
+    };
+    (key(), TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key())))
+}
+
+/// The key for stateless resets.
+pub(super) struct ResetKey(hmac::Key);
+
+impl ResetKey {
+    /// Derives the key from a private key alone. So a node that restarts with the same one can notify its peers at once
+    /// that their connections are lost.
+    pub(super) fn of(secret: &[u8]) -> ResetKey {
+        let salt = hmac::Key::new(hmac::HMAC_SHA256, b"rivven-cluster stateless reset");
+        ResetKey(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&salt, secret).as_ref()))
+    }
+}
+
+impl HmacKey for ResetKey {
+    fn sign(&self, data: &[u8], signature: &mut [u8]) {
+        signature.copy_from_slice(hmac::sign(&self.0, data).as_ref());
+    }
+
+    fn signature_len(&self) -> usize {
+        crypto::digest::SHA256_OUTPUT_LEN
+    }
+
+    fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
+        hmac::verify(&self.0, data, signature).map_err(|_| CryptoError)
+    }
+}
+
+/// The key from which that of each token is derived.
+pub(super) struct TokenKey(hkdf::Prk);
+
+impl HandshakeTokenKey for TokenKey {
+    fn aead_from_hkdf(&self, random: &[u8]) -> Box<dyn AeadKey> {
+        let info = [random];
+        let derived = self.0.expand(&info, &aead::AES_256_GCM).expect("HKDF can produce one key");
+        Box::new(OneTimeKey(aead::LessSafeKey::new(derived.into())))
+    }
+}
+
+/// A key that seals one token, so its nonce is constant.
+struct OneTimeKey(aead::LessSafeKey);
+
+fn nonce() -> aead::Nonce {
+    aead::Nonce::assume_unique_for_key([0; aead::NONCE_LEN])
+}
+
+impl AeadKey for OneTimeKey {
+    fn seal(&self, token: &mut Vec<u8>, context: &[u8]) -> Result<(), CryptoError> {
+        self.0.seal_in_place_append_tag(nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
+    }
+
+    fn open<'a>(&self, token: &'a mut [u8], context: &[u8]) -> Result<&'a mut [u8], CryptoError> {
+        self.0.open_in_place(nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_opens_only_with_its_own_key_and_context() {
+        let key = |seed, random: &[u8]| secrets(Seed::new(seed)).1.aead_from_hkdf(random);
+        let mut sealed = b"token".to_vec();
+        key(1, b"a").seal(&mut sealed, b"address").unwrap();
+        assert_eq!(key(1, b"a").open(&mut sealed.clone(), b"address").unwrap(), b"token");
+        assert!(key(2, b"a").open(&mut sealed.clone(), b"address").is_err());
+        assert!(key(1, b"b").open(&mut sealed.clone(), b"address").is_err());
+        assert!(key(1, b"a").open(&mut sealed, b"elsewhere").is_err());
+    }
+}

@@ -1,0 +1,51 @@
+//! Chooses the crypto provider of TLS. This crate never installs one for the process.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::{CipherSuite, SignatureScheme};
+
+/// Returns the provider that the application has installed, or else the one that the Cargo features select.
+pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
+    match CryptoProvider::get_default() {
+        // An application that was written for ring may have installed any provider for its other connections.
+        Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !is_sufficient(installed) => {
+            tracing::warn!("the installed crypto provider lacks QUIC or Ed25519, so this endpoint uses ring");
+            Arc::new(built_in())
+        }
+        Some(installed) => Arc::clone(installed),
+        None => Arc::new(built_in()),
+    }
+}
+
+/// Returns whether a provider has the cipher of QUIC's first packets (RFC 9001 §5), and the keys of this crate's CA.
+fn is_sufficient(provider: &CryptoProvider) -> bool {
+    let mut suites = provider.cipher_suites.iter().filter_map(|suite| suite.tls13());
+    suites.any(|suite| suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256 && suite.quic.is_some())
+        && provider.signature_verification_algorithms.supported_schemes().contains(&SignatureScheme::ED25519)
+}
+
+// `expect` would warn with earlier versions of rustls, including the one in Cargo.lock.
+#[allow(
+    deprecated,
+    reason = "rustls deprecates ring from 0.23.48 on, because it has no post-quantum key exchange"
+)]
+fn built_in() -> CryptoProvider {
+    cfg_select! {
+        feature = "quic-aws-lc-rs" => { rustls::crypto::aws_lc_rs::default_provider() }
+        _ => { rustls::crypto::ring::default_provider() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn provider_without_the_initial_cipher_is_insufficient() {
+        let mut provider = built_in();
+        assert!(is_sufficient(&provider));
+        provider.cipher_suites.retain(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        assert!(!is_sufficient(&provider));
+    }
+}

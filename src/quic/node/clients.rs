@@ -1,0 +1,106 @@
+//! The clients of a [`RaftNode`](crate::RaftNode), which reach it without the network and shut down with it.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::base::primitives::lock;
+use crate::driver::Handle;
+use crate::node::Caller;
+use crate::quic::client::shutdown::WeakClient;
+use crate::quic::{
+    Client, ClientConfig, Credentials, EndpointError, Environment, Identity, RaftNodeError,
+    development_authority,
+};
+
+/// Where a node finds an operator certificate.
+pub(crate) enum OperatorSource {
+    None,
+    /// The CA of this process issues it.
+    Development,
+    #[cfg(feature = "config-base")]
+    Files(crate::quic::CredentialFiles),
+}
+
+pub(super) struct Clients {
+    /// The client with the node's certificate.
+    pub(super) own: Client,
+    /// The clients with other certificates. `None` once the node shuts down.
+    others: Mutex<Option<Vec<WeakClient>>>,
+    /// The first address is that of the node.
+    config: ClientConfig,
+    ip: IpAddr,
+    operator: OperatorSource,
+}
+
+impl Clients {
+    pub(super) fn new(own: Client, config: ClientConfig, ip: IpAddr, operator: OperatorSource) -> Clients {
+        Clients { own, others: Mutex::new(Some(Vec::new())), config, ip, operator }
+    }
+
+    pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
+        let mut others = lock(&self.others);
+        let others = others.as_mut().ok_or(RaftNodeError::Stopped)?;
+        let environment = Environment::system(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
+        let client = Client::open(&environment, credentials, self.config.clone())?;
+        client.attach(self.config.addresses[0].clone(), node.clone());
+        others.retain(|other| other.upgrade().is_some());
+        others.push(client.downgrade());
+        Ok(client)
+    }
+
+    pub(super) async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
+        let find: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> = match &self.operator {
+            OperatorSource::None => return Err(RaftNodeError::NoOperator),
+            OperatorSource::Development => {
+                let cluster = self.own.credentials().identity().cluster.clone();
+                Box::new(
+                    || Ok(development_authority().issue(Identity { caller: Caller::Operator, cluster })?),
+                )
+            }
+            #[cfg(feature = "config-base")]
+            OperatorSource::Files(files) => {
+                let files = files.clone();
+                Box::new(move || {
+                    if files.certificate.exists() {
+                        Ok(files.read()?)
+                    } else {
+                        Err(RaftNodeError::NoOperator)
+                    }
+                })
+            }
+        };
+        spawn_blocking(find).await.map_err(|_| RaftNodeError::Cancelled)?
+    }
+
+    /// Returns the work that shuts all clients down, and tells the node to follow as soon as they are closed.
+    pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
+        let others = lock(&self.others).take().unwrap_or_default();
+        let all =
+            ClosedOnDrop(others.iter().filter_map(WeakClient::upgrade).chain([self.own.clone()]).collect());
+        async move {
+            let drains = all.clients().map(|client| async move { client.drain_and_close().await });
+            let endpoints = drains.collect::<JoinSet<_>>().join_all().await;
+            node.shutdown().await;
+            for endpoint in endpoints.into_iter().flatten() {
+                endpoint.release().await;
+            }
+        }
+    }
+}
+
+/// Closes clients even if the runtime of their node ends before their shutdown does.
+struct ClosedOnDrop(Vec<Client>);
+
+impl ClosedOnDrop {
+    fn clients(&self) -> impl Iterator<Item = Client> {
+        self.0.iter().cloned()
+    }
+}
+
+impl Drop for ClosedOnDrop {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Client::close);
+    }
+}

@@ -1,0 +1,105 @@
+//! What has to end before a [`RaftNode`](crate::RaftNode) counts as stopped.
+//!
+//! The work runs in tasks on the node's runtime, so it depends on no caller: a waiter may be dropped, may no longer be polled,
+//! or may be on a runtime that ends.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+
+use super::launch::DriverHandle;
+use crate::base::primitives::lock;
+use crate::driver::DriverError;
+use crate::quic::signal::Signal;
+use crate::quic::{BoxFuture, RaftNodeError};
+
+pub(super) struct Ending {
+    runtime: Handle,
+    /// `None` once someone waits.
+    parts: Mutex<Option<RunningParts>>,
+    /// Result of the driver. It stays empty if a task was cancelled.
+    result: Arc<OnceLock<Result<(), DriverError>>>,
+    has_ended: Signal<bool>,
+    /// Whether the graceful shutdown is complete, once it has begun.
+    has_shut_down: OnceLock<Signal<bool>>,
+}
+
+struct RunningParts {
+    driver: DriverHandle,
+    /// Tasks that end with the node.
+    tasks: JoinSet<()>,
+    /// Ends a service outside of the runtime, when it is polled or dropped.
+    service: Option<BoxFuture<()>>,
+}
+
+impl Ending {
+    /// Call this on the runtime of the node.
+    pub(super) fn new(driver: DriverHandle, tasks: JoinSet<()>) -> Ending {
+        Ending {
+            runtime: Handle::current(),
+            parts: Mutex::new(Some(RunningParts { driver, tasks, service: None })),
+            result: Arc::default(),
+            has_ended: Signal::new(false),
+            has_shut_down: OnceLock::new(),
+        }
+    }
+
+    /// Runs a task until the node has stopped.
+    #[cfg(feature = "config-base")]
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(parts) = &mut *lock(&self.parts) {
+            parts.tasks.spawn(task);
+        }
+    }
+
+    /// Awaits `end` when the node has stopped, or drops it with the node.
+    #[cfg(feature = "config-base")]
+    pub(super) fn end_with(&self, end: BoxFuture<()>) {
+        if let Some(parts) = &mut *lock(&self.parts) {
+            parts.service = Some(end);
+        }
+    }
+
+    /// Runs the work of a graceful shutdown, unless one has begun.
+    pub(super) fn shut_down<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce() -> F) {
+        self.has_shut_down.get_or_init(|| {
+            let has_shut_down = Signal::new(false);
+            self.run(work(), &has_shut_down);
+            has_shut_down
+        });
+    }
+
+    /// Waits for the driver and for all the rest. This is cancel safe.
+    pub(super) async fn wait(&self) -> Result<(), RaftNodeError> {
+        let parts = lock(&self.parts).take();
+        if let Some(parts) = parts {
+            self.run(parts.end(Arc::clone(&self.result)), &self.has_ended);
+        }
+        self.has_ended.raised().await;
+        if let Some(has_shut_down) = self.has_shut_down.get() {
+            has_shut_down.raised().await;
+        }
+        Ok(self.result.get().cloned().ok_or(RaftNodeError::Cancelled)??)
+    }
+
+    fn run(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {
+        let is_done = is_done.set_on_drop(true);
+        self.runtime.spawn(async move {
+            work.await;
+            drop(is_done);
+        });
+    }
+}
+
+impl RunningParts {
+    async fn end(mut self, result: Arc<OnceLock<Result<(), DriverError>>>) {
+        if let Ok(ended) = self.driver.await {
+            result.get_or_init(|| ended);
+        }
+        self.tasks.shutdown().await;
+        if let Some(service) = self.service {
+            service.await;
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps the gauge of a node's certificate current. Another node of the process sets it to 0 when it stops.
+
+use core::time::Duration;
+
+use crate::application::state_machine::StateMachine;
+use crate::base::time::Instant;
+use crate::driver::Observer;
+use crate::node::Node;
+use crate::quic::CertificateReloader;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct ExpiryGauge {
+    certificates: CertificateReloader,
+    next: Instant,
+}
+
+impl ExpiryGauge {
+    pub(super) fn new(certificates: CertificateReloader, now: Instant) -> ExpiryGauge {
+        ExpiryGauge { certificates, next: now + INTERVAL }
+    }
+}
+
+impl<S: StateMachine> Observer<S> for ExpiryGauge {
+    fn settled(&mut self, now: Instant, _node: &Node<S>) {
+        if self.next <= now {
+            self.next = now + INTERVAL;
+            self.certificates.export_expiry();
+        }
+    }
+}

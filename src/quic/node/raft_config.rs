@@ -1,0 +1,204 @@
+//! [`RaftConfig`]: the common settings of a node, in code.
+
+use core::ops::Range;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use super::launch::system;
+use super::settings::NodeSettings;
+use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::primitives::saturating_u64;
+use crate::driver::recorder;
+use crate::node::{Caller, Config, Limits, Partitioning};
+use crate::quic::tls::authority::development_authority;
+use crate::quic::{Credentials, Identity, MemoryBudget, NodeBuilder, RaftNodeError, resolve};
+use crate::raft::Timing;
+
+/// Default base port. Node `n` listens on this port plus `n`.
+const BASE_PORT: u16 = 9093;
+
+/// The configuration of a [`RaftNode`](crate::RaftNode).
+///
+/// The defaults suit tests that run all nodes in one process. Node `n` listens on 127.0.0.1 at port `base_port + n`,
+/// gets its certificate from a certificate authority (CA) that exists only in this process, and stores its data in a
+/// temporary directory.
+///
+/// For a real deployment, set [`addresses`](Self::addresses), [`data_dir`](Self::data_dir) and
+/// [`credentials`](Self::credentials). Nodes in different processes can connect only if their certificates come from
+/// the same CA.
+///
+/// This type has only the common settings, and starts a node without gossip, join tokens or a metrics endpoint.
+/// [`RaftNode::from_file`](crate::RaftNode::from_file) supports [all settings](crate::guide::configuration).
+///
+/// # Examples
+///
+/// Node 1 of three, with certificates from `rivven-cluster certs --cluster prod --nodes 1,2,3 --out certs`:
+///
+/// ```no_run
+/// use std::path::Path;
+///
+/// use rivven_cluster::quic::Credentials;
+/// use rivven_cluster::{RaftConfig, RaftNode};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let certs = Path::new("certs");
+/// let credentials = Credentials::read(
+///     &certs.join("ca.pem"),
+///     &certs.join("node-1.pem"),
+///     &certs.join("node-1.key"),
+/// )?;
+/// let node = RaftNode::new(RaftConfig {
+///     node_id: 1,
+///     peers: vec![2, 3],
+///     addresses: (1..=3).map(|id| (id, format!("node{id}.example.com:9093"))).collect(),
+///     data_dir: Some("/var/lib/my-service".into()),
+///     credentials: Some(credentials),
+///     ..RaftConfig::default()
+/// })
+/// .await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct RaftConfig {
+    /// The ID of this node, which must not be 0. Defaults to 1.
+    pub node_id: u64,
+    /// The IDs of all other founding nodes, or, to join an existing cluster, of some of its members.
+    ///
+    /// Defaults to none, which bootstraps a single-node cluster.
+    pub peers: Vec<u64>,
+    /// The range of the randomized election timeout, in milliseconds. Defaults to `500..1000`.
+    ///
+    /// A voter that does not hear from a leader for this long starts an election.
+    pub election_timeout_ms: Range<u64>,
+    /// The interval between the leader's heartbeats, in milliseconds. Defaults to 50.
+    pub heartbeat_interval_ms: u64,
+    /// The cluster name for the certificate that is issued if `credentials` is `None`. Defaults to `development`.
+    ///
+    /// With `credentials`, the node uses the cluster name in their certificate.
+    pub cluster: String,
+    /// The base port for nodes that are not in `addresses`. Defaults to 9093.
+    ///
+    /// Such a node listens on 127.0.0.1, at this port plus its ID.
+    pub base_port: u16,
+    /// The addresses of this node and its peers by ID, as `host:port`. The node listens on its own address.
+    ///
+    /// The node advertises its own address to the cluster, so it must not be a wildcard such as `0.0.0.0`. To listen on another
+    /// address, see [`RaftNodeBuilder::bind_address`](crate::quic::RaftNodeBuilder::bind_address).
+    pub addresses: BTreeMap<u64, String>,
+    /// The data directory. With `None`, the default, the node uses a temporary directory and deletes it when it stops.
+    pub data_dir: Option<PathBuf>,
+    /// The node's certificate and private key.
+    ///
+    /// With `None`, the default, the [development CA](development_authority) of this process issues them.
+    pub credentials: Option<Credentials>,
+    /// Whether a joining node becomes a voter as soon as it has caught up. Defaults to `true`.
+    ///
+    /// With `false`, it remains a learner until an operator or the leader promotes it.
+    pub votes: bool,
+    /// Whether the node serves reads under a leader lease, without contacting a quorum. Defaults to `false`.
+    ///
+    /// Lease reads [rely on clocks](crate::guide::consensus#lease-reads).
+    pub lease_reads: bool,
+    /// The settings for hosting partition replicas. Defaults to `None`, which hosts none.
+    ///
+    /// To use [topics](crate::PartitionManager), set this on all nodes.
+    pub partitioning: Option<Partitioning>,
+    /// The settings of the [flight recorder](crate::flight). Defaults to `None`, which disables it.
+    pub recorder: Option<recorder::Settings>,
+}
+
+impl Default for RaftConfig {
+    fn default() -> RaftConfig {
+        let Timing { election_timeout, heartbeat_interval } = Timing::default();
+        let millis = |time: Duration| saturating_u64(time.as_millis());
+        RaftConfig {
+            node_id: 1,
+            peers: Vec::new(),
+            election_timeout_ms: millis(election_timeout.start)..millis(election_timeout.end),
+            heartbeat_interval_ms: millis(heartbeat_interval),
+            cluster: "development".to_owned(),
+            base_port: BASE_PORT,
+            addresses: BTreeMap::new(),
+            data_dir: None,
+            credentials: None,
+            votes: true,
+            lease_reads: false,
+            partitioning: None,
+            recorder: None,
+        }
+    }
+}
+
+impl RaftConfig {
+    /// Returns the settings, and the temporary data directory if the node needs one. This blocks.
+    pub(crate) fn into_settings(
+        self,
+        bind: Option<SocketAddr>,
+        budget: Option<MemoryBudget>,
+    ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
+        let (config, credentials) = plan(&self)?;
+        let (data_dir, temporary) = data_folder(&self)?;
+        if config.address.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+            tracing::warn!(
+                "node {} advertises {}, where no peer or client can reach it; use its real address, and listen on the wildcard \
+                 with `RaftNodeBuilder::bind_address`",
+                config.id,
+                config.address
+            );
+        }
+        let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
+        let mut builder =
+            NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
+        if let Some(budget) = budget {
+            builder = builder.with_memory(budget);
+        }
+        Ok((builder.into(), temporary))
+    }
+}
+
+/// Checks a configuration, and fills in the defaults.
+fn plan(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
+    let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
+    let distinct: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
+    if distinct.len() != config.peers.len() + 1 {
+        return Err(RaftNodeError::PeerTwice(config.node_id));
+    }
+    let millis = Duration::from_millis;
+    let Range { start, end } = config.election_timeout_ms;
+    let heartbeat_interval = millis(config.heartbeat_interval_ms);
+    let timing = Timing { election_timeout: millis(start)..millis(end), heartbeat_interval };
+    timing.validate()?;
+    let cluster: ClusterName = config.cluster.parse()?;
+    let credentials = match &config.credentials {
+        Some(credentials) => credentials.clone(),
+        None => development_authority().issue(Identity { caller: Caller::Node(id), cluster })?,
+    };
+    let peers = config.peers.iter().map(|peer| address(config, *peer)).collect::<Result<_, _>>()?;
+    let address = address(config, config.node_id)?;
+    let (votes, partitioning) = (config.votes, config.partitioning.clone());
+    let address_cache_time = Limits::cache_time_of(&address);
+    let limits = Limits { lease_reads: config.lease_reads, address_cache_time, ..Limits::default() };
+    let node = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };
+    Ok((node, credentials))
+}
+
+fn address(config: &RaftConfig, node: u64) -> Result<PeerName, RaftNodeError> {
+    if let Some(address) = config.addresses.get(&node) {
+        return Ok(address.parse()?);
+    }
+    let wrong = || RaftNodeError::Port { base_port: config.base_port, node };
+    let port = u64::from(config.base_port).checked_add(node).and_then(|port| u16::try_from(port).ok());
+    Ok(format!("127.0.0.1:{}", port.ok_or_else(wrong)?).parse()?)
+}
+
+fn data_folder(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
+    if let Some(folder) = &config.data_dir {
+        return Ok((folder.clone(), None));
+    }
+    let temporary =
+        tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;
+    Ok((temporary.path().to_owned(), Some(temporary)))
+}

@@ -1,0 +1,63 @@
+//! Tells an application which members its node can reach.
+
+use std::collections::BTreeSet;
+
+use tokio::sync::watch;
+
+use crate::application::state_machine::StateMachine;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::driver::Observer;
+use crate::node::{Input, Node, Output};
+use crate::raft::Membership;
+
+/// The members of a cluster, by whether one node has a connection to them.
+///
+/// This is the view of that node alone: others may still reach a member that it has lost. A connection counts as lost as
+/// soon as its peer shuts down, or after 2 s of silence.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Reachability {
+    /// The voters and learners to which the node has a connection, and the node itself while it runs.
+    pub reachable: BTreeSet<NodeId>,
+    /// All other voters and learners.
+    pub unreachable: BTreeSet<NodeId>,
+}
+
+/// The observer that updates a [`Reachability`].
+pub(super) struct Tracker {
+    sender: watch::Sender<Reachability>,
+    membership: Option<Membership>,
+    have_links_changed: bool,
+}
+
+pub(super) fn watch() -> (Tracker, watch::Receiver<Reachability>) {
+    let (sender, receiver) = watch::channel(Reachability::default());
+    (Tracker { sender, membership: None, have_links_changed: false }, receiver)
+}
+
+impl<S: StateMachine> Observer<S> for Tracker {
+    fn input(&mut self, _now: Instant, input: &Input) {
+        self.have_links_changed |= matches!(input, Input::Link { .. });
+    }
+
+    fn output(&mut self, _now: Instant, output: &Output) {
+        self.have_links_changed |= matches!(output, Output::HangUp(_));
+    }
+
+    fn settled(&mut self, _now: Instant, node: &Node<S>) {
+        if !core::mem::take(&mut self.have_links_changed) && self.membership.as_ref() == node.membership() {
+            return;
+        }
+        self.membership = node.membership().cloned();
+        let connected = node.connected_nodes();
+        let members = self.membership.iter().flat_map(Membership::members);
+        let (reachable, unreachable) = members.partition(|member| connected.contains(member));
+        let current = Reachability { reachable, unreachable };
+        self.sender.send_if_modified(|before| core::mem::replace(before, current) != *before);
+    }
+
+    fn stopped(&mut self) {
+        self.sender.send_modify(|last| last.unreachable.append(&mut last.reachable));
+    }
+}

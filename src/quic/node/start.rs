@@ -1,0 +1,232 @@
+//! Starts a [`RaftNode`] and its client.
+//!
+//! A start reads the log and calls the state machine, so all of it runs where blocking is allowed. A start that fails also
+//! drops the state machine there.
+
+use std::net::SocketAddr;
+
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
+use super::boxed::{BoxedMachine, OnEvent};
+use super::clients::{Clients, OperatorSource};
+use super::ending::Ending;
+use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
+use super::reachability;
+use super::settings::NodeSettings;
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine;
+use crate::driver::{Clock, Disk, Meter, Observer};
+use crate::quic::client::DEFAULT_TIMEOUT;
+use crate::quic::join::{SharedSettings, reception};
+use crate::quic::{
+    BoxFuture, Client, ClientConfig, Environment, LaunchError, MemoryBudget, NodeBuilder, Parts, RaftConfig,
+    RaftNode, RaftNodeError, RunningNode,
+};
+
+/// A [`RaftConfig`] with further settings. [`RaftNode::builder`] creates it.
+///
+/// # Examples
+///
+/// A node in a container, which its peers reach through a published port:
+///
+/// ```no_run
+/// use rivven_cluster::{KeyValue, RaftConfig, RaftNode};
+///
+/// # async fn example(config: RaftConfig) -> Result<(), Box<dyn std::error::Error>> {
+/// let addresses = (1..=3).map(|id| (id, format!("node{id}.example.com:30093"))).collect();
+/// let node = RaftNode::builder(RaftConfig { addresses, ..config })
+///     .bind_address("0.0.0.0:9093".parse()?)
+///     .start(KeyValue::default())
+///     .await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct RaftNodeBuilder {
+    config: RaftConfig,
+    bind: Option<SocketAddr>,
+    budget: Option<MemoryBudget>,
+}
+
+impl RaftNodeBuilder {
+    /// Makes the node listen on this address. It still advertises the one in [`RaftConfig::addresses`].
+    #[doc(alias = "listen")]
+    pub fn bind_address(self, address: SocketAddr) -> RaftNodeBuilder {
+        RaftNodeBuilder { bind: Some(address), ..self }
+    }
+
+    /// Sizes the caches and queues of the node for a budget. The default is 1 GiB.
+    pub fn memory(self, budget: MemoryBudget) -> RaftNodeBuilder {
+        RaftNodeBuilder { budget: Some(budget), ..self }
+    }
+
+    /// Starts the node like [`RaftNode::with_state_machine`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`RaftNode::new`].
+    pub async fn start<S>(self, state_machine: S) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        self.start_boxed(BoxedMachine(Box::new(state_machine))).await
+    }
+
+    #[inline(never)]
+    fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
+        let start = move || {
+            let operator = match self.config.credentials {
+                Some(_) => OperatorSource::None,
+                None => OperatorSource::Development,
+            };
+            let (settings, temporary) = self.config.into_settings(self.bind, self.budget)?;
+            RaftNode::launch(settings, operator, temporary, state_machine, OnEvent(|_| ()))
+        };
+        Box::pin(async { spawn_blocking(start).await.map_err(|_| RaftNodeError::Cancelled)? })
+    }
+}
+
+impl RaftNode {
+    /// Starts a node with the built-in [key-value store](KeyValue).
+    ///
+    /// This returns as soon as the node is running, without waiting for a leader. A new cluster bootstraps when all
+    /// founding nodes are running. Use [`wait_ready`](Self::wait_ready) to wait for that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, or if the certificate, the port or the data directory cannot be used. No
+    /// stored data is lost.
+    pub async fn new(config: RaftConfig) -> Result<RaftNode, RaftNodeError> {
+        RaftNode::with_state_machine(config, KeyValue::default()).await
+    }
+
+    /// Starts a node with your own state machine.
+    ///
+    /// All nodes of a cluster must run the same state machine. They verify this if it has a
+    /// [name](StateMachine::rules).
+    ///
+    /// Pass a [`Replicated`](crate::Replicated) state wrapped in [`Typed`](crate::Typed), and use it through
+    /// [`Client::typed`]. For a [`StateMachine`] that works on bytes, use [`Client::propose`] and [`Client::query`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`RaftNode::new`].
+    pub async fn with_state_machine<S>(
+        config: RaftConfig,
+        state_machine: S,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        RaftNode::builder(config).start(state_machine).await
+    }
+
+    /// Starts a node like [`with_state_machine`](Self::with_state_machine), with caches and queues that are sized for a budget.
+    ///
+    /// The other constructors size them as a budget of 1 GiB does.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`new`](Self::new).
+    pub async fn with_memory<S>(
+        config: RaftConfig,
+        state_machine: S,
+        budget: MemoryBudget,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        RaftNode::builder(config).memory(budget).start(state_machine).await
+    }
+
+    /// Returns a builder for the settings that `RaftConfig` lacks, such as a separate address to listen on.
+    pub fn builder(config: RaftConfig) -> RaftNodeBuilder {
+        RaftNodeBuilder { config, bind: None, budget: None }
+    }
+
+    /// Starts a node and its client. This blocks.
+    pub(crate) fn launch<S, O>(
+        settings: NodeSettings,
+        operator: OperatorSource,
+        temporary: Option<tempfile::TempDir>,
+        state_machine: S,
+        observer: O,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+    {
+        let environment = Environment::system(SocketAddr::new(settings.bind.ip(), 0));
+        let environment =
+            environment.map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
+        RaftNode::assemble(settings, &environment, operator, temporary, |settings, tether, own| {
+            settings.start_tethered(tether, state_machine, (observer, own))
+        })
+    }
+
+    /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
+    ///
+    /// `client` is the environment of the node's client. The node serves join requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`NodeBuilder::start_on`].
+    #[doc(hidden)]
+    pub fn start_simulated<S, O, D, C>(
+        builder: NodeBuilder,
+        parts: Parts<D, C>,
+        client: Environment,
+        spawn: impl FnOnce(DriverTask) -> DriverHandle,
+        state_machine: S,
+        observer: O,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+        D: Disk + Send + 'static,
+        C: Clock + Send + 'static,
+    {
+        let settings = NodeSettings { shared: Some(SharedSettings::default()), ..builder.into() };
+        RaftNode::assemble(settings, &client, OperatorSource::None, None, |settings, tether, own| {
+            settings.launch(parts, Ok, spawn, tether, state_machine, (observer, own))
+        })
+    }
+
+    /// Opens the client of a node on `environment`, lets `start` start the node, and connects the two.
+    fn assemble(
+        mut settings: NodeSettings,
+        environment: &Environment,
+        operator: OperatorSource,
+        temporary: Option<tempfile::TempDir>,
+        start: impl FnOnce(NodeSettings, OwnerLink, OwnObservers) -> Result<RunningNode, LaunchError>,
+    ) -> Result<RaftNode, RaftNodeError> {
+        let own_address = settings.config.address.clone();
+        let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
+        let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
+        let client = Client::open(environment, &settings.credentials, config.clone())?;
+        let (newcomers, reception) =
+            settings.shared.take().map(|shared| reception::open(client.clone(), shared)).unzip();
+        let (owner, dropped) = oneshot::channel();
+        let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
+        let ((observer, reachability), ip) = (reachability::watch(), settings.bind.ip());
+        let RunningNode { handle, watched, task, renewal, recorder } =
+            start(settings, tether, (Meter::default(), observer))?;
+        client.attach(own_address, handle.clone());
+        renewal.include(client.certificate_reloader());
+        Ok(RaftNode {
+            clients: Clients::new(client, config, ip, operator),
+            handle,
+            watched,
+            reachability,
+            renewal,
+            recorder,
+            ending: Ending::new(task, reception.into_iter().collect()),
+            _owner: owner,
+        })
+    }
+}
+
+/// The observers of every `RaftNode`.
+type OwnObservers = (Meter, reachability::Tracker);

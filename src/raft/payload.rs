@@ -1,0 +1,12 @@
+//! Converts the byte fields of raft-rs, which are `Bytes` with its default codec and `Vec<u8>` with prost.
+
+use bytes::Bytes;
+
+/// Returns the value for a field. With prost, this copies bytes that are shared.
+pub(super) fn to_field<Field: From<Bytes>>(bytes: Bytes) -> Field {
+    bytes.into()
+}
+
+pub(super) fn from_field(field: impl Into<Bytes>) -> Bytes {
+    field.into()
+}
