@@ -20,13 +20,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [api, browser, deny, fuzz, mutants, regressions, releases, soak]
+        stage: [api, browser, deny, fuzz, mutants, outside, regressions, releases, soak]
     steps:
       - uses: actions/checkout@v4
         with:
           # `releases` builds earlier commits.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - if: matrix.stage == 'outside'
+        uses: mamba-org/setup-micromamba@v2
       - run: bash .ci/run ${{ matrix.stage }}
       - if: failure() && matrix.stage == 'fuzz'
         uses: actions/upload-artifact@v4
