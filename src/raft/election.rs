@@ -155,13 +155,15 @@ impl ElectionClock {
     /// If `may_campaign` is false, the tick that would start a campaign is skipped. It is false while a promise to
     /// the leader holds: after a pause, the owed ticks of the pause would otherwise start a campaign just after a
     /// heartbeat. It is also false while committed entries are still to be output, because raft-rs would copy them
-    /// to search them for changes of the membership.
-    pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) {
+    /// to search them for changes of the membership. Returns whether such a tick was skipped.
+    pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) -> bool {
         self.forgive_short_pause(now, raw);
+        let mut has_skipped = false;
         for _ in 0..self.skip_pause(self.due_ticks(now)) {
             let campaigns = raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1);
             if campaigns && !may_campaign {
                 self.ticked_until = self.ticked_until + TICK;
+                has_skipped = true;
                 continue;
             }
             self.tick(raw);
@@ -169,6 +171,7 @@ impl ElectionClock {
                 self.draw(raw);
             }
         }
+        has_skipped
     }
 
     /// Makes the next tick begin a campaign.
@@ -176,13 +179,11 @@ impl ElectionClock {
         raw.raft.election_elapsed = self.timeout - 1;
     }
 
-    /// Restarts the election timeout without a leader, if the next tick would begin a campaign.
+    /// Restarts the election timeout without a leader, in place of a campaign.
     pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
-        if raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1) {
-            let term = raw.raft.term;
-            raw.raft.become_follower(term, raft::INVALID_ID);
-            self.draw(raw);
-        }
+        let term = raw.raft.term;
+        raw.raft.become_follower(term, raft::INVALID_ID);
+        self.draw(raw);
     }
 
     /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.

@@ -446,8 +446,8 @@ impl Raft {
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
         let may_campaign = may_lead && !has_more && !self.is_far_behind() && !must_wait;
         self.work = 0;
-        self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
-        if !may_lead {
+        let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
+        if has_timed_out && !may_lead {
             self.clock.abstain(&mut self.raw);
         }
         self.note_standing();

@@ -12,7 +12,7 @@ fn fails(text: &str, rule: Rule, symptom: &str) {
     assert!(violation.rule == rule && violation.what.contains(symptom), "{violation}");
 }
 
-/// Pure seed 4040. Owner: fair shares for records, which also remove the exemption `LoadYields`.
+/// The plan of pure seed 4040, run with seed 12. Owner: fair shares for records, which also remove the exemption `LoadYields`.
 ///
 /// A follower fetches again only after its last write. With a slow disk, and reads of a single batch, it copies a partition no
 /// faster than the producers fill it. Nothing slows them down for a replica outside the ISR, so a rolling upgrade never ends.

@@ -578,3 +578,19 @@ fn unknown_write_id_panics() {
     }));
     assert!(result.is_err());
 }
+
+/// A node whose disk does not answer is unfit to lead, and gives up its leader in place of a campaign.
+#[test]
+fn unfit_follower_keeps_its_leader_until_its_timeout() {
+    let previous = Position { index: LogIndex::new(1), term: Term::new(1) };
+    let body = Body::Append { previous, commit: LogIndex::new(0), entries: Vec::new() };
+    let message = node::Message::Raft(raft::Message { to: node_id(1), term: Term::new(5), body });
+    let append = Step::Input(0, node::Input::Message { from: node_id(2), message });
+    let wait = |millis| {
+        let state = node::LinkState::Up { node: node_id(1) };
+        Step::Input(millis, node::Input::Link { name: "node1:9093".parse().unwrap(), state })
+    };
+    // The early timeout falls into the last tick before the election timeout.
+    let steps = [append, wait(7), Step::Due, wait(567), Step::Due, Step::Early(723)];
+    laws_hold::<Formed>(3_542_191_358_806_936_137, &steps);
+}
