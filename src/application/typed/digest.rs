@@ -1,19 +1,27 @@
-//! A hash of a value that ignores the order within its maps and sequences, so that two equal `HashMap`s have the same.
+//! Hashes that ignore the order within maps and sequences, so that two equal `HashMap`s have the same.
 
 use core::fmt;
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Returns the hash of a value, or `None` if CBOR cannot describe it.
-pub(super) fn unordered(value: &impl Serialize) -> Option<u64> {
+/// The hashes of the names of a struct's fields, with those of their values.
+pub(super) type Fields = BTreeMap<Digest, Digest>;
+
+/// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
+pub(super) fn of_fields(value: &impl Serialize) -> Fields {
     let mut described = Vec::new();
-    ciborium::into_writer(value, &mut described).ok()?;
-    ciborium::from_reader(&described[..]).ok().map(|Digest(hash)| hash)
+    if ciborium::into_writer(value, &mut described).is_err() {
+        return Fields::new();
+    }
+    let as_one_field = |_| ciborium::from_reader(&described[..]).map(|all| Fields::from([(Digest(0), all)]));
+    ciborium::from_reader(&described[..]).or_else(as_one_field).unwrap_or_default()
 }
 
-struct Digest(u64);
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Digest(u64);
 
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Digest, D::Error> {

@@ -4,13 +4,14 @@
 //! and the two encodings are compared. Those of a `HashMap` differ in their order, and so do those of a `load` that confuses
 //! two fields. Only the latter changes the value again in a second round trip.
 
+use super::Replicated;
+use super::digest::{self, Fields};
 use super::format::is_cbor_of;
-use super::{Replicated, digest};
 use crate::application::state_machine::{Encoding, RestoreError};
 use crate::base::codec;
 
-/// Number of further loads that must agree before a reordering counts as a change of the value.
-const CONTROL_LOADS: usize = 16;
+/// Number of repetitions that must agree before a reordering counts as a change of the value.
+const REPETITIONS: usize = 16;
 
 /// Returns the encoding of a snapshot that survives a round trip.
 pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Encoding, RestoreError> {
@@ -26,7 +27,8 @@ pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Enco
     } else {
         Encoding::Custom
     };
-    if again == snapshot || (is_reordering(&again, snapshot) && keeps_its_value(decoded, version, &again)?) {
+    drop(decoded);
+    if again == snapshot || (is_reordering(&again, snapshot) && keeps_its_value::<T>(version, snapshot)?) {
         return Ok(encoding);
     }
     let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
@@ -38,14 +40,32 @@ pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Enco
     )))
 }
 
-/// Returns whether a state equals the one that its snapshot decodes to, apart from the order within its collections.
-fn keeps_its_value<T: Replicated>(state: T, version: u16, snapshot: &[u8]) -> Result<bool, RestoreError> {
-    let before = digest::unordered(&state);
+/// Returns whether a second round trip leaves each field of a decoded state as it is, apart from the order within collections.
+///
+/// A difference proves nothing if the field differs between repetitions anyway. `load` may take it from a clock, or derive it
+/// from the order in which `save` has iterated over a `HashMap`.
+fn keeps_its_value<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<bool, RestoreError> {
+    let (before, after) = second_trip::<T>(version, snapshot)?;
+    let mut changed: Vec<_> =
+        before.keys().chain(after.keys()).filter(|field| before.get(field) != after.get(field)).collect();
+    for _ in 0..REPETITIONS {
+        if changed.is_empty() {
+            break;
+        }
+        let (other_before, other_after) = second_trip::<T>(version, snapshot)?;
+        changed.retain(|field| {
+            other_before.get(field) == before.get(field) && other_after.get(field) == after.get(field)
+        });
+    }
+    Ok(changed.is_empty())
+}
+
+/// Returns the fields of the state in a snapshot, before and after another round trip.
+fn second_trip<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<(Fields, Fields), RestoreError> {
+    let state = T::load(version, snapshot)?;
+    let (before, saved) = (digest::of_fields(&state), state.save(version));
     drop(state);
-    let load = || T::load(version, snapshot).map(|state| digest::unordered(&state));
-    let after = load()?;
-    // A difference proves nothing if the same bytes load differently, as with a field that `load` takes from a clock.
-    Ok(before == after || (0..CONTROL_LOADS).any(|_| load().is_ok_and(|again| again != after)))
+    Ok((before, digest::of_fields(&T::load(version, &saved)?)))
 }
 
 /// Returns whether two encodings have the same bytes in any order, as those of two equal `HashMap`s do.

@@ -190,7 +190,7 @@ struct Books<const IS_CONFUSED: bool> {
     balance: u64,
     debt: u64,
     rates: Rates,
-    /// Differs after each `load`, unless that is confused.
+    /// Differs after each `load`.
     instance: u64,
 }
 
@@ -214,8 +214,7 @@ impl<const IS_CONFUSED: bool> Replicated for Books<IS_CONFUSED> {
     fn load(_version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
         let (first, second, rates) = SnapshotFormat::Cbor.decode(snapshot)?;
         let (balance, debt) = if IS_CONFUSED { (second, first) } else { (first, second) };
-        let instance = if IS_CONFUSED { 0 } else { Rates::new().hasher().hash_one(0) };
-        Ok(Books { balance, debt, rates, instance })
+        Ok(Books { balance, debt, rates, instance: Rates::new().hasher().hash_one(0) })
     }
 }
 
@@ -226,4 +225,38 @@ fn round_trip_tells_confused_fields_from_the_order_of_a_hash_map() {
     assert_eq!(round_trip::check::<Books<false>>(1, &snapshot), Ok(Encoding::Custom));
     assert!(round_trip::check::<Books<true>>(1, &snapshot).unwrap_err().0.contains("a different value"));
     assert_eq!(round_trip::check::<Depth<true>>(1, &Depth::<true>::default().save(1)), Ok(Encoding::Cbor));
+}
+
+/// A state whose `load` numbers the entries of a `HashMap` in the order in which `save` has written them.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Slots {
+    rates: Rates,
+    slots: std::collections::BTreeMap<u8, usize>,
+}
+
+impl Replicated for Slots {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, (): ()) {}
+
+    fn query(&self, (): ()) {}
+
+    fn save(&self, _version: u16) -> Vec<u8> {
+        SnapshotFormat::Bincode.encode(&self.rates)
+    }
+
+    fn load(_version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
+        let rates: Vec<(u8, _)> = SnapshotFormat::Bincode.decode(snapshot)?;
+        let slots = rates.iter().map(|(key, _)| *key).zip(0..).collect();
+        Ok(Slots { rates: rates.into_iter().collect(), slots })
+    }
+}
+
+#[test]
+fn round_trip_accepts_a_field_that_is_derived_from_the_order_of_a_hash_map() {
+    let state = Slots { rates: (0..50).map(|key| (key, Default::default())).collect(), ..Slots::default() };
+    assert_eq!(round_trip::check::<Slots>(1, &state.save(1)), Ok(Encoding::Custom));
 }
