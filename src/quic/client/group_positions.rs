@@ -7,6 +7,7 @@ use super::Client;
 use super::consumer::{ConsumeFailure, Consumer};
 use super::partition_manager::PartitionManager;
 use crate::application::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
+use crate::base::primitives::saturating_u32;
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
@@ -80,9 +81,10 @@ impl GroupPositions {
     ///
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
+        let map = self.map().begin_operation().await?;
         for some in positions.chunks(OPERATIONS_MAX - 1) {
             let stores = some.iter().map(|position| self.keys.store(position));
-            self.map().transact(&stores.fold(self.keys.fence(), Transaction::then)).await?;
+            map.transact(&stores.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(())
     }
@@ -114,30 +116,47 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::store`].
     pub async fn delete(&self) -> Result<bool, ClientError> {
-        let entries = self.map().range(self.keys.positions()).await?;
+        let map = self.map().begin_operation().await?;
+        let entries = map.range(self.keys.positions()).await?;
         for some in entries.chunks(OPERATIONS_MAX - 1) {
             let deletions = some.iter().map(|(key, _)| Operation::delete(key.clone()));
-            self.map().transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
+            map.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(!entries.is_empty())
     }
 
     /// Stores the end of each partition, unless the group exists.
+    ///
+    /// A large topic takes several transactions, and a member can fail between two. The highest partitions are stored first,
+    /// so that the next member recognizes the gap, and fills it before it reads.
     pub(super) async fn begin_at_end(&self) -> Result<(), ConsumeFailure> {
-        if self.map().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
-            return Ok(());
-        }
         let mut ends = Vec::new();
-        for number in 0..self.partitions.partitions(&self.topic)? {
+        for number in 0..self.count_without_an_end().await? {
             ends.push((self.keys.position(number), self.find(number, StartAt::Latest).await?));
         }
-        for some in ends.chunks(OPERATIONS_MAX) {
+        let map = self.map().begin_operation().await.map_err(PartitionError::from)?;
+        for some in ends.chunks(OPERATIONS_MAX).rev() {
             let all = some.iter().fold(Transaction::new(), |all, (key, end)| {
                 all.when(key.clone(), Test::Absent).then(self.keys.store(end))
             });
-            self.map().transact(&all).await.map_err(PartitionError::from)?;
+            map.transact(&all).await.map_err(PartitionError::from)?;
         }
         Ok(())
+    }
+
+    /// Returns how many partitions, counted from the first, still have to begin at their end.
+    async fn count_without_an_end(&self) -> Result<u32, PartitionError> {
+        let stored = self.map().count(self.keys.positions()).await?;
+        let (partitions, at_once) =
+            (self.partitions.partitions(&self.topic)?, saturating_u32(OPERATIONS_MAX));
+        if stored == 0 {
+            return Ok(partitions);
+        }
+        if partitions <= at_once {
+            return Ok(0);
+        }
+        let lowest = self.committed().await?.into_keys().next();
+        Ok(lowest.map_or(partitions, |lowest| if lowest.is_multiple_of(at_once) { lowest } else { 0 }))
     }
 
     /// Returns a client without a prefix.

@@ -259,6 +259,8 @@ impl RaftNode {
     /// # Errors
     ///
     /// Returns [`RaftNodeError::Driver`] with the reason if the node had already stopped by itself, or if its disk hangs.
+    /// Returns [`RaftNodeError::Cancelled`] at once if the node's runtime has ended. Its threads then release the files a moment
+    /// later.
     pub async fn shutdown(self) -> Result<(), RaftNodeError> {
         self.stop().await
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rivven_cluster::client::{
     ClientError, ConsumeFailure, GroupFailure, GroupPositions, GroupSettings, NewTopic, PartitionError,
-    PartitionSettings, ProduceFailure, ProducerSettings, StartAt,
+    PartitionSettings, ProduceFailure, ProducerSettings, RecordPosition, StartAt,
 };
-use rivven_cluster::id::{LogIndex, Offset};
-use rivven_cluster::kv::{Operation, Range, Transaction};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId};
+use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Range, Transaction};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::{Consumer, GroupConsumer, PartitionManager, Producer, RaftNode};
 use tokio::sync::broadcast::error::RecvError;
@@ -229,6 +229,34 @@ async fn call_with_several_requests_completes_or_is_unknown() {
     let (guard, _stays) = tokio::try_join!(own.barrier("round", 2), others.barrier("round", 2)).unwrap();
     let (left, ()) = tokio::join!(biased; guard.leave(), client.shutdown());
     assert!(matches!(left, Err(ClientError::Unknown(_))), "{left:?}");
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn positions_of_many_partitions_are_never_left_half_stored() {
+    let (nodes, partitions) = cluster(19_590).await;
+    let count = u32::try_from(OPERATIONS_MAX).unwrap() + 2;
+    let topic = partitions.create_topic(NewTopic::new("orders", count)).await.unwrap();
+    let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+    producer.send_to(0, record(1)).await.unwrap();
+    let start = |number| RecordPosition::new(PartitionId { topic, number }, Offset::new(0));
+    let (all, stored): (Vec<_>, _) =
+        ((0..count).map(start).collect(), GroupPositions::new(partitions.clone(), "billing", "orders"));
+    for (stores, expected) in [(true, all.len()), (false, 0)] {
+        let client = nodes[0].operator_client().await.unwrap();
+        let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await.unwrap();
+        let group = GroupPositions::new(Arc::new(manager), "billing", "orders");
+        let call = async { if stores { group.store(&all).await } else { group.delete().await.map(drop) } };
+        tokio::join!(biased; call, client.shutdown()).0.unwrap();
+        assert_eq!(stored.committed().await.unwrap().len(), expected);
+    }
+
+    // A member that begins at the end, and crashes after its first transaction, leaves these positions.
+    stored.store(&all[OPERATIONS_MAX..]).await.unwrap();
+    let settings = GroupSettings { begins_at_end: true, ..GroupSettings::default() };
+    let mut member = GroupConsumer::join(partitions, "billing", "orders", settings).await.unwrap();
+    producer.send_to(0, record(2)).await.unwrap();
+    assert_eq!(member.next().await.unwrap().records[0].offset, Offset::new(1));
     shut_down(nodes).await;
 }
 

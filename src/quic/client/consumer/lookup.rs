@@ -112,20 +112,23 @@ impl Consumer {
             Some(epoch) => Some(epoch),
             None => self.validate().await?,
         };
+        // From here on, an attempt may have deleted the records.
+        let unsure = |failure| {
+            if failure == PartitionError::from(ClientError::Closed).into() {
+                ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
+            } else {
+                failure
+            }
+        };
         loop {
             match self.ask_in(epoch, Question::Delete(offset)).await {
                 Err(ConsumeFailure::Refused(fenced @ PartitionRequestError::EpochFenced { .. })) => {
                     if client.now() >= until {
                         return Err(ConsumeFailure::TooLate(fenced.to_string()));
                     }
-                    epoch = self.validate().await?;
+                    epoch = self.validate().await.map_err(unsure)?;
                 }
-                Err(failure) if failure == PartitionError::from(ClientError::Closed).into() => {
-                    return Err(ConsumeFailure::TooLate(
-                        "the client was closed before the answer".to_owned(),
-                    ));
-                }
-                answer => return Ok(offsets_in(answer?)?.start),
+                answer => return Ok(offsets_in(answer.map_err(unsure)?)?.start),
             }
         }
     }
