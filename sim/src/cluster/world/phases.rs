@@ -31,6 +31,8 @@ pub(super) struct Phases {
     is_settled: bool,
     /// Hash of what keeps the run from ending, and the time since which it is the same.
     obstacle: (u64, u64),
+    /// Time until which the world delays the result of a job, which a request may be waiting for.
+    delays_until: u64,
 }
 
 impl Phases {
@@ -39,6 +41,13 @@ impl Phases {
             Phases { is_settled: true, .. } => Phase::Settled,
             Phases { is_drained: true, .. } => Phase::Drained,
             Phases { .. } => Phase::at(shape, now),
+        }
+    }
+
+    /// Records that the result of a job arrives at `until`. A run that is already overdue does not wait for it.
+    pub(super) fn delay_result(&mut self, shape: &Shape, now: u64, until: u64) {
+        if now < shape.ends {
+            self.delays_until = self.delays_until.max(until);
         }
     }
 
@@ -128,7 +137,8 @@ impl Phases {
         }
         // With tiny limits, a plan, a backlog or a backup may need longer. It gets more time as long as it advances.
         let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
-        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest);
+        let is_delayed = rule == Rule::Conservation && now < self.delays_until + INTERVAL;
+        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;
         if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }

@@ -118,6 +118,11 @@ impl<A: Application> World<A> {
         let stream = self.choices.stream(Draw::Plan, node);
         let most = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(most) * MILLISECOND;
+        self.phases.delay_result(
+            &self.scenario.shape,
+            self.now / MILLISECOND,
+            (self.now + delay) / MILLISECOND,
+        );
         let process = self.host(node).started;
         self.queue.push(self.now + delay, Event::Input { node, process, input: result });
     }
