@@ -10,8 +10,8 @@ use super::format::is_cbor_of;
 use crate::application::state_machine::{Encoding, RestoreError};
 use crate::base::codec;
 
-/// Number of repetitions that must agree before a reordering counts as a change of the value.
-const REPETITIONS: usize = 16;
+/// Number of further loads that must agree before a reordering counts as a change of the value.
+const CONTROL_LOADS: usize = 32;
 
 /// Returns the encoding of a snapshot that survives a round trip.
 pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Encoding, RestoreError> {
@@ -28,7 +28,8 @@ pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Enco
         Encoding::Custom
     };
     drop(decoded);
-    if again == snapshot || (is_reordering(&again, snapshot) && keeps_its_value::<T>(version, snapshot)?) {
+    if again == snapshot || (is_reordering(&again, snapshot) && load_alike::<T>(version, [snapshot, &again])?)
+    {
         return Ok(encoding);
     }
     let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
@@ -40,32 +41,23 @@ pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Enco
     )))
 }
 
-/// Returns whether a second round trip leaves each field of a decoded state as it is, apart from the order within collections.
+/// Returns whether two snapshots load to the same fields, apart from the order within collections.
 ///
-/// A difference proves nothing if the field differs between repetitions anyway. `load` may take it from a clock, or derive it
-/// from the order in which `save` has iterated over a `HashMap`.
-fn keeps_its_value<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<bool, RestoreError> {
-    let (before, after) = second_trip::<T>(version, snapshot)?;
-    let mut changed: Vec<_> =
-        before.keys().chain(after.keys()).filter(|field| before.get(field) != after.get(field)).collect();
-    for _ in 0..REPETITIONS {
-        if changed.is_empty() {
+/// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
+/// from a clock.
+fn load_alike<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
+    let load = |snapshot| T::load(version, snapshot).map(|state| digest::of_fields(&state));
+    let loaded = [load(snapshots[0])?, load(snapshots[1])?];
+    let fields = loaded.iter().flat_map(Fields::keys);
+    let mut different: Vec<_> = fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
+    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_LOADS) {
+        if different.is_empty() {
             break;
         }
-        let (other_before, other_after) = second_trip::<T>(version, snapshot)?;
-        changed.retain(|field| {
-            other_before.get(field) == before.get(field) && other_after.get(field) == after.get(field)
-        });
+        let control = load(snapshot)?;
+        different.retain(|field| control.get(field) == earlier.get(field));
     }
-    Ok(changed.is_empty())
-}
-
-/// Returns the fields of the state in a snapshot, before and after another round trip.
-fn second_trip<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<(Fields, Fields), RestoreError> {
-    let state = T::load(version, snapshot)?;
-    let (before, saved) = (digest::of_fields(&state), state.save(version));
-    drop(state);
-    Ok((before, digest::of_fields(&T::load(version, &saved)?)))
+    Ok(different.is_empty())
 }
 
 /// Returns whether two encodings have the same bytes in any order, as those of two equal `HashMap`s do.

@@ -227,14 +227,13 @@ fn round_trip_tells_confused_fields_from_the_order_of_a_hash_map() {
     assert_eq!(round_trip::check::<Depth<true>>(1, &Depth::<true>::default().save(1)), Ok(Encoding::Cbor));
 }
 
-/// A state whose `load` numbers the entries of a `HashMap` in the order in which `save` has written them.
+/// A state whose `load` puts the values of a `HashMap` under the wrong keys, and so differently in each round trip.
 #[derive(Clone, Default, Deserialize, Serialize)]
-struct Slots {
+struct Columns {
     rates: Rates,
-    slots: std::collections::BTreeMap<u8, usize>,
 }
 
-impl Replicated for Slots {
+impl Replicated for Columns {
     type Command = ();
     type Answer = ();
     type Query = ();
@@ -245,18 +244,17 @@ impl Replicated for Slots {
     fn query(&self, (): ()) {}
 
     fn save(&self, _version: u16) -> Vec<u8> {
-        SnapshotFormat::Bincode.encode(&self.rates)
+        SnapshotFormat::Bincode.encode(&self.rates.iter().collect::<(Vec<&u8>, Vec<_>)>())
     }
 
     fn load(_version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        let rates: Vec<(u8, _)> = SnapshotFormat::Bincode.decode(snapshot)?;
-        let slots = rates.iter().map(|(key, _)| *key).zip(0..).collect();
-        Ok(Slots { rates: rates.into_iter().collect(), slots })
+        let (keys, values): (Vec<u8>, Vec<_>) = SnapshotFormat::Bincode.decode(snapshot)?;
+        Ok(Columns { rates: keys.into_iter().zip(values.into_iter().rev()).collect() })
     }
 }
 
 #[test]
-fn round_trip_accepts_a_field_that_is_derived_from_the_order_of_a_hash_map() {
-    let state = Slots { rates: (0..50).map(|key| (key, Default::default())).collect(), ..Slots::default() };
-    assert_eq!(round_trip::check::<Slots>(1, &state.save(1)), Ok(Encoding::Custom));
+fn round_trip_reports_values_under_the_wrong_keys_of_a_hash_map() {
+    let state = Columns { rates: (0..50).map(|key| (key, (None, key.to_string()))).collect() };
+    assert!(round_trip::check::<Columns>(1, &state.save(1)).unwrap_err().0.contains("a different value"));
 }
