@@ -62,7 +62,8 @@ pub struct GroupSettings {
     pub member: String,
     /// Whether a new group starts at the end of each partition instead of its start. Defaults to `false`.
     ///
-    /// Partitions that are added later are always read from their start.
+    /// Partitions that are added later are always read from their start. The ends are stored for 128 partitions at a time. If the
+    /// first member crashes between two such steps, or another one joins then, the rest may be read from their start, too.
     pub begins_at_end: bool,
     /// Whether a diverged log or a recreated topic is an error. Defaults to `false`.
     ///

@@ -7,7 +7,6 @@ use super::Client;
 use super::consumer::{ConsumeFailure, Consumer};
 use super::partition_manager::PartitionManager;
 use crate::application::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
-use crate::base::primitives::saturating_u32;
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
@@ -126,37 +125,22 @@ impl GroupPositions {
     }
 
     /// Stores the end of each partition, unless the group exists.
-    ///
-    /// A large topic takes several transactions, and a member can fail between two. The highest partitions are stored first,
-    /// so that the next member recognizes the gap, and fills it before it reads.
     pub(super) async fn begin_at_end(&self) -> Result<(), ConsumeFailure> {
+        if self.map().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
+            return Ok(());
+        }
         let mut ends = Vec::new();
-        for number in 0..self.count_without_an_end().await? {
+        for number in 0..self.partitions.partitions(&self.topic)? {
             ends.push((self.keys.position(number), self.find(number, StartAt::Latest).await?));
         }
         let map = self.map().begin_operation().await.map_err(PartitionError::from)?;
-        for some in ends.chunks(OPERATIONS_MAX).rev() {
+        for some in ends.chunks(OPERATIONS_MAX) {
             let all = some.iter().fold(Transaction::new(), |all, (key, end)| {
                 all.when(key.clone(), Test::Absent).then(self.keys.store(end))
             });
             map.transact(&all).await.map_err(PartitionError::from)?;
         }
         Ok(())
-    }
-
-    /// Returns how many partitions, counted from the first, still have to begin at their end.
-    async fn count_without_an_end(&self) -> Result<u32, PartitionError> {
-        let stored = self.map().count(self.keys.positions()).await?;
-        let (partitions, at_once) =
-            (self.partitions.partitions(&self.topic)?, saturating_u32(OPERATIONS_MAX));
-        if stored == 0 {
-            return Ok(partitions);
-        }
-        if partitions <= at_once {
-            return Ok(0);
-        }
-        let lowest = self.committed().await?.into_keys().next();
-        Ok(lowest.map_or(partitions, |lowest| if lowest.is_multiple_of(at_once) { lowest } else { 0 }))
     }
 
     /// Returns a client without a prefix.
