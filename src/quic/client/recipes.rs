@@ -156,7 +156,20 @@ impl LockGuard {
     ///
     /// Fails like [`LockGuard::release`]. Returns [`ClientError::LeaseLost`] if the lease runs out while no node answers.
     pub async fn leave(self) -> Result<(), ClientError> {
-        self.give_back(true).await
+        let lease = self.taken.lease.clone();
+        // A request that waits for the others can outlast the lease by far.
+        let expires = async {
+            lease.expired().await;
+            if lease.session().client().has_reached(Stage::Closed) {
+                // The call reports that itself.
+                core::future::pending().await
+            }
+        };
+        tokio::select! {
+            biased;
+            left = self.give_back(true) => left,
+            () = expires => Err(ClientError::LeaseLost),
+        }
     }
 
     async fn give_back(mut self, waits: bool) -> Result<(), ClientError> {
