@@ -6,9 +6,13 @@
 //!
 //! Create the directory `rivven` with `rivven-cluster init` or `join`. One process is elected to print a report each second.
 //! SIGTERM and Ctrl-C shut a process down gracefully.
+//!
+//! Only `main` uses files, sockets and signals. sim/tests/simulator/application/examples.rs runs all the rest in the simulator.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io;
+use std::pin::pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use rivven_cluster::kv::WithMap;
 use rivven_cluster::state_machine::{Context, Rules};
-use rivven_cluster::{Client, ClientError, Lease, RaftNode, Replicated, Typed};
+use rivven_cluster::{Client, ClientError, Lease, RaftNode, Replicated, StateMachine, Typed};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,7 +33,7 @@ const TTL: Duration = Duration::from_secs(10);
 const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The counters as text, which handlers read without a request to the node.
-type Cache = Arc<RwLock<BTreeMap<String, String>>>;
+pub type Cache = Arc<RwLock<BTreeMap<String, String>>>;
 
 #[derive(Clone, Deserialize, Serialize)]
 struct Counters {
@@ -133,24 +137,26 @@ async fn report(client: &Client, token: u64) {
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, config, address] = &std::env::args().collect::<Vec<_>>()[..] else {
-        return Err("usage: http_service NODE_YAML HTTP_ADDRESS".into());
-    };
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let cache = Cache::default();
-    let counters = Counters { totals: BTreeMap::new(), cache: Arc::clone(&cache) };
-    let node = RaftNode::from_file(config, WithMap::new(Typed::new(counters))).await?;
-    let service = Arc::new(Service { node, cache, lease: Mutex::default() });
+/// Returns the initial state of a node, which keeps this cache up to date.
+pub fn state_machine(cache: &Cache) -> impl StateMachine + Send + use<> {
+    WithMap::new(Typed::new(Counters { totals: BTreeMap::new(), cache: Arc::clone(cache) }))
+}
 
-    let shared = Arc::clone(&service);
-    let mut stop = Box::pin(async move {
+/// Runs the service until it is `terminated`, or its node stops.
+///
+/// `serve` passes requests to the routes. When its receiver completes, it answers those that it has accepted, and returns.
+pub async fn run(
+    node: RaftNode,
+    cache: Cache,
+    serve: impl AsyncFnOnce(Router, oneshot::Receiver<()>) -> io::Result<()>,
+    terminated: impl Future<Output = ()>,
+) -> Result<(), Box<dyn Error>> {
+    let service = Arc::new(Service { node, cache, lease: Mutex::default() });
+    let mut stop = pin!(async {
         tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-            _ = shared.node.stopped() => {}
+            biased;
+            () = terminated => {}
+            _ = service.node.stopped() => {}
         }
     });
     // The cache is complete once the node has caught up.
@@ -159,20 +165,48 @@ async fn main() -> Result<(), Box<dyn Error>> {
         () = &mut stop => false,
         ready = service.node.wait_ready() => ready.is_ok(),
     };
+    let mut served = Ok(());
     if is_ready {
         tokio::spawn(report_while_elected(service.node.client().clone()));
         let routes =
             Router::new().route("/counters/{name}", get(read).post(add)).with_state(Arc::clone(&service));
-        let listener = TcpListener::bind(address).await?;
-        println!("listening on {address}");
         let (drain, drains) = oneshot::channel();
-        let server = axum::serve(listener, routes).with_graceful_shutdown(async { _ = drains.await });
-        let server = tokio::spawn(server.into_future());
-        stop.await;
-        let _ = drain.send(());
         // The node stops when the server has answered all requests that it has accepted. A stalled peer cannot prevent that.
-        let _ = tokio::time::timeout(GRACE_PERIOD, server).await;
+        let grace_period = async {
+            stop.await;
+            let _ = drain.send(());
+            tokio::time::sleep(GRACE_PERIOD).await;
+        };
+        tokio::select! {
+            biased;
+            () = grace_period => {}
+            result = serve(routes, drains) => served = result,
+        }
     }
     service.lease.lock().await.take();
-    Ok(service.node.stop().await?)
+    service.node.stop().await?;
+    Ok(served?)
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let [_, config, address] = &std::env::args().collect::<Vec<_>>()[..] else {
+        return Err("usage: http_service NODE_YAML HTTP_ADDRESS".into());
+    };
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let terminated = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let serve = async |routes: Router, drains: oneshot::Receiver<()>| {
+        let listener = TcpListener::bind(address).await?;
+        println!("listening on {address}");
+        axum::serve(listener, routes).with_graceful_shutdown(async { _ = drains.await }).await
+    };
+    let cache = Cache::default();
+    let node = RaftNode::from_file(config, state_machine(&cache)).await?;
+    run(node, cache, serve, terminated).await
 }

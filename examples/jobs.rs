@@ -6,7 +6,8 @@
 //!
 //! A worker takes jobs in the session of its lease. When the lease ends, every node returns the worker's jobs to the
 //! queue at the same log index, so no separate process has to monitor the workers. A job that has failed returns to the
-//! queue when a timer fires. The example runs three nodes and two workers in one process.
+//! queue when a timer fires. `main` runs three nodes and two workers in one process.
+//! sim/tests/simulator/application/examples.rs runs the same functions in the simulator.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,9 +16,13 @@ use std::time::Duration;
 use rivven_cluster::client::ClientSession;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::WithMap;
+use rivven_cluster::quic::RaftNodeError;
 use rivven_cluster::state_machine::{Context, Rules};
-use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
+use rivven_cluster::testing::TestCluster;
+use rivven_cluster::{Client, ClientError, RaftNode, Replicated, StateMachine, Typed};
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 /// Time after which a failed job is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -124,8 +129,59 @@ impl Replicated for Jobs {
     }
 }
 
+/// Returns the initial state of a node.
+pub fn state_machine() -> impl StateMachine + Send {
+    WithMap::new(Typed::new(Jobs::default()))
+}
+
+/// Adds a job to the queue.
+pub async fn submit(client: &Client, task: &str) -> Result<(), ClientError> {
+    client.typed::<Jobs>().apply(&Command::Submit(task.to_owned())).await.map(drop)
+}
+
+/// Waits until all jobs are finished.
+pub async fn wait_until_finished(client: &Client) {
+    while client.typed::<Jobs>().query(&Query::Count).await != Ok(0) {
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Runs a worker until its node stops. `perform` does one job, and returns whether it has succeeded.
+pub async fn run<F: Future<Output = bool>>(
+    node: RaftNode,
+    perform: impl Fn(String) -> F,
+) -> Result<(), RaftNodeError> {
+    let worker = async {
+        loop {
+            if let Err(error) = work(node.client(), &perform).await {
+                tracing::warn!("the worker needs a new lease: {error}");
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        stopped = node.stopped() => stopped,
+        never = worker => never,
+    }
+}
+
+/// Performs jobs under one lease. After any error the lease is dropped, which returns its job to the queue.
+async fn work<F: Future<Output = bool>>(
+    client: &Client,
+    perform: impl Fn(String) -> F,
+) -> Result<(), ClientError> {
+    let lease = client.lease(Duration::from_secs(2)).await?;
+    loop {
+        let (job, task) = take(lease.session()).await?;
+        tracing::info!("takes job {job}: {task}");
+        let result = if perform(task).await { Command::Finish(job) } else { Command::Fail(job) };
+        lease.session().typed::<Jobs>().apply(&result).await?;
+    }
+}
+
 /// Waits until a job is available, and takes it.
-async fn take(worker: &ClientSession) -> Result<(LogIndex, String), Box<dyn Error>> {
+async fn take(worker: &ClientSession) -> Result<(LogIndex, String), ClientError> {
     let jobs = worker.typed::<Jobs>();
     loop {
         jobs.watch(&Query::IsWaiting).await?;
@@ -138,36 +194,30 @@ async fn take(worker: &ClientSession) -> Result<(LogIndex, String), Box<dyn Erro
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut nodes = Vec::new();
-    for node_id in 1..=3 {
-        let peers = (1..=3).filter(|peer| *peer != node_id).collect();
-        let config = RaftConfig { node_id, peers, base_port: 24_300, ..RaftConfig::default() };
-        nodes.push(RaftNode::with_state_machine(config, WithMap::new(Typed::new(Jobs::default()))).await?);
-    }
-    let client = nodes[0].client();
-    client.typed::<Jobs>().apply(&Command::Submit("peel potatoes".into())).await?;
+    let mut cluster = TestCluster::start(3, state_machine).await?;
+    submit(cluster.client(3), "peel potatoes").await?;
 
-    let first = nodes[1].client().lease(Duration::from_secs(2)).await?;
-    let (job, task) = take(first.session()).await?;
-    println!("the first worker takes job {job}: {task}");
-    drop(first); // ends the lease immediately; after a crash, it would expire within 2 s
+    // A worker passes each job to this function, and waits for its result.
+    let (jobs, mut taken) = mpsc::unbounded_channel();
+    let perform = move |task: String| {
+        let (result, is_done) = tokio::sync::oneshot::channel();
+        let _ = jobs.send((task, result));
+        async { is_done.await.unwrap_or(false) }
+    };
 
-    let second = nodes[2].client().lease(Duration::from_secs(2)).await?;
-    let (again, task) = take(second.session()).await?;
-    println!("the second worker takes job {again}: {task}");
-    assert_eq!(job, again);
-    second.session().typed::<Jobs>().apply(&Command::Fail(job)).await?;
-    println!("it fails");
+    tokio::spawn(run(cluster.take(1), perform.clone()));
+    let (task, _never_sent) = taken.recv().await.ok_or("no worker runs")?;
+    println!("the first worker takes the job `{task}`, and crashes");
+    cluster.crash(1).await?;
 
-    let (retried, task) = take(second.session()).await?;
-    println!("after {RETRY_DELAY:?}, it takes job {retried} again: {task}");
-    assert_eq!(job, retried);
-    second.session().typed::<Jobs>().apply(&Command::Finish(job)).await?;
-    assert_eq!(client.typed::<Jobs>().query(&Query::Count).await?, 0);
+    tokio::spawn(run(cluster.take(2), perform));
+    let (task, result) = taken.recv().await.ok_or("no worker runs")?;
+    println!("its lease expires; the second worker takes `{task}`, and fails");
+    let _ = result.send(false);
 
-    drop(second);
-    for node in nodes {
-        node.shutdown().await?;
-    }
-    Ok(())
+    let (task, result) = taken.recv().await.ok_or("no worker runs")?;
+    println!("after {RETRY_DELAY:?}, it takes `{task}` again, and succeeds");
+    let _ = result.send(true);
+    wait_until_finished(cluster.client(3)).await;
+    Ok(cluster.shutdown().await?)
 }

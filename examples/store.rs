@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use rivven_cluster::kv::WithMap;
 use rivven_cluster::state_machine::{Context, Rules};
-use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
+use rivven_cluster::testing::TestCluster;
+use rivven_cluster::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
 /// The replicated state. A `BTreeMap` has a deterministic order and encoding.
@@ -88,22 +89,13 @@ impl Replicated for Store {
     }
 }
 
-fn config(node_id: u64) -> RaftConfig {
-    let peers = (1..=3).filter(|peer| *peer != node_id).collect();
-    RaftConfig { node_id, peers, base_port: 24_100, ..RaftConfig::default() }
-}
-
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        // `WithMap` adds the built-in key-value store, which locks and elections need.
-        let state = WithMap::new(Typed::new(Store::default()));
-        nodes.push(RaftNode::with_state_machine(config(id), state).await?);
-    }
+    // `WithMap` adds the built-in key-value store, which locks and elections need.
+    let cluster = TestCluster::start(3, || WithMap::new(Typed::new(Store::default()))).await?;
 
     // In a session, a command is applied exactly once, even if the client retries it.
-    let session = nodes[0].client().open_session(Duration::from_secs(60)).await?;
+    let session = cluster.client(1).open_session(Duration::from_secs(60)).await?;
     let store = session.typed::<Store>();
     for (key, value) in [("tea", "green"), ("coffee", "black"), ("water", "still")] {
         store.apply(&Command::Set { key: key.into(), value: value.into() }).await?;
@@ -111,21 +103,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // This command needs version 2, so the client retries it until that version is active.
     let previous = store.apply(&Command::Delete { key: "water".into() }).await?;
     println!("deleted water, which was {previous:?}");
-    let lock = nodes[1].client().lock("kettle", Duration::from_secs(10)).await?;
+    let lock = cluster.client(2).lock("kettle", Duration::from_secs(10)).await?;
     store.apply(&Command::Append { key: "tea".into(), more: "hot".into() }).await?;
     lock.release().await?;
 
     // Queries are linearizable: every node sees all writes that were acknowledged before the query.
-    for (number, node) in (1..).zip(&nodes) {
-        let store = node.client().typed::<Store>();
+    for number in 1..=3 {
+        let store = cluster.client(number).typed::<Store>();
         let tea = store.query(&Query::Get { key: "tea".into() }).await?;
         let count = store.query(&Query::Count).await?;
         println!("node {number}: tea is {tea:?}, {} keys", count.unwrap_or_default());
         assert_eq!(tea.as_deref(), Some("green, hot"));
     }
 
-    for node in nodes {
-        node.shutdown().await?;
-    }
-    Ok(())
+    Ok(cluster.shutdown().await?)
 }

@@ -10,6 +10,7 @@
 //! | produce and consume records | [`PartitionManager`], [`Producer`], [`Consumer`] and [`GroupConsumer`] |
 //! | detect failures or place keys, without Raft | [`SwimNode`] and [`HashRing`] |
 //! | bring your own event loop, sockets and disk | the sans-IO protocols in [`proto`] |
+//! | test your application on real nodes | [`TestCluster`](testing::TestCluster) |
 //! | set up, operate or simulate a cluster | the [guide] |
 //!
 //! # Example
@@ -44,7 +45,7 @@
 //! |---|---|
 //! | none | [`proto`], [`state_machine`], [`kv`] and [`id`]: no IO and no async runtime |
 //! | `driver-core` | [`driver`]: the tokio task that runs a node, and the segment log |
-//! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`] and the clients |
+//! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`], the clients and [`testing`] |
 //! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
 //! | `quic-aws-lc-rs`, `config-aws-lc-rs` | `quic-core` and `config` with [aws-lc-rs in place of ring](guide::embedding#tls) |
 //! | `driver`, `quic` | the corresponding `-core` feature, plus a store on redb |
@@ -57,7 +58,7 @@
 //!
 //! ```text
 //!   bin              the command line
-//!   config           the YAML file, init and join
+//!   config, testing  the YAML file, init and join; TestCluster
 //!   quic             RaftNode, Client, SwimNode: quinn and mutual TLS
 //!   driver           one tokio task for each node, and its threads
 //!   storage          the segment log, redb, backups
@@ -103,6 +104,8 @@ pub mod proto;
 pub mod quic;
 #[cfg(feature = "driver-core")]
 mod storage;
+#[cfg(feature = "quic-base")]
+pub mod testing;
 
 // These modules are documented under `proto`. They are hidden from rustdoc alone, so that the compiler still demands their
 // documentation.

@@ -20,16 +20,16 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "src",
         "base < application raft swim partition formation < cluster_state < node < wire < flight \
-         < storage < client driver < quic < config < bin proto guide",
+         < storage < client driver < quic < config testing < bin proto guide",
     ),
-    ("sim/src", "printing < kit < cluster < components < cli guide released"),
+    ("sim/src", "printing < kit < cluster < application components < cli guide released"),
 ];
 
 /// Modules that re-export items of a higher layer under their released paths.
 const FACADES: &[&str] = &["client", "cluster::storage"];
 
 /// The entries of `src` that may have side effects. All others are the cores.
-const WITH_IO: &[&str] = &["storage", "driver", "quic", "config", "bin"];
+const WITH_IO: &[&str] = &["storage", "driver", "quic", "config", "testing", "bin"];
 
 /// Text that the cores must not contain, and what to do instead.
 const BANNED_IN_CORES: &[(&str, &str)] = &[
@@ -488,8 +488,13 @@ fn each_regression_seed_has_a_mutant_that_puts_its_bug_back() {
     assert!(tests.len() >= 20, "the tests were not found");
     let unproven =
         tests.difference(&named).map(|test| format!("{test}: add a mutant with `regression = {test:?}`"));
-    let unknown =
-        named.difference(&tests).map(|test| format!("sim/mutants.toml: seeds.rs has no test {test}"));
+    let is_elsewhere = |path: &str| {
+        let Some((module, name)) = path.rsplit_once("::") else { return false };
+        read(&format!("sim/tests/simulator/{}.rs", module.replace("::", "/")))
+            .contains(&format!("fn {name}("))
+    };
+    let unknown = named.difference(&tests).filter(|test| !is_elsewhere(test));
+    let unknown = unknown.map(|test| format!("sim/mutants.toml: there is no test {test}"));
     complain(&unproven.chain(unknown).collect::<Vec<_>>());
 }
 

@@ -21,8 +21,10 @@ use rivven_cluster::driver::{
 use rivven_cluster::flight::{FlightError, Payloads, Step};
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::kv::KeyValue;
-use rivven_cluster::node::{Caller, Config, Input, Partitioning};
-use rivven_cluster::quic::{Authority, Environment, Identity, NodeBuilder, Parts, RaftConfig, RaftNode};
+use rivven_cluster::node::{Caller, Config, Input};
+use rivven_cluster::quic::{Authority, Environment, Identity, NodeBuilder, Parts};
+use rivven_cluster::raft::Timing;
+use rivven_cluster::testing::TestCluster;
 use rivven_cluster::time::{Instant, WallSeconds};
 use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::flight::branch::{Turn, branch};
@@ -62,44 +64,35 @@ fn holds(bytes: &[u8], what: &str) -> bool {
 }
 
 /// Three nodes under load, in one process; each is asked for a flight, in the middle of everything and once more.
-async fn fly(folder: &Path, base_port: u16, payloads: Payloads) -> Vec<PathBuf> {
-    let mut nodes = Vec::new();
-    for node_id in 1..=3 {
-        let recorder = Settings { payloads, ..Settings::in_folder(folder.join(node_id.to_string())) };
-        let config = RaftConfig {
-            node_id,
-            peers: (1..=3).filter(|peer| *peer != node_id).collect(),
-            base_port,
-            partitioning: Some(Partitioning::default()),
-            recorder: Some(recorder),
-            ..RaftConfig::default()
-        };
-        nodes.push(RaftNode::new(config).await.expect("it starts"));
+async fn fly(folder: &Path, payloads: Payloads) -> Vec<PathBuf> {
+    let nodes = TestCluster::builder(3).configure(|config| config.timing = Timing::default());
+    let mut nodes = nodes.prepare(|_| KeyValue::default()).expect("free ports");
+    for id in 1..=3 {
+        let recorder = Settings { payloads, ..Settings::in_folder(folder.join(id.to_string())) };
+        nodes.launch(id, |node| node.recorder = Some(recorder)).await.expect("it starts");
     }
     for round in 0..2 {
         for number in 0..100 {
-            let client = nodes[number % 3].client();
+            let client = nodes.client(number % 3 + 1);
             let key = || format!("{SECRET}-{number}");
             client.put(key(), format!("{SECRET}={round}")).await.expect("it is written");
             assert!(client.get(key()).await.expect("it is read").is_some());
         }
-        for node in &nodes {
+        for node in (1..=3).map(|id| nodes.node(id)) {
             node.wait_ready().await.expect("it becomes ready");
             let written = node.recorder().expect("it is recorded").write().await.expect("it is written");
             assert!(written.steps > 100, "{written:?}");
         }
     }
-    for node in nodes {
-        node.shutdown().await.expect("it stops in order");
-    }
+    nodes.shutdown().await.expect("they stop gracefully");
     (1..=3).flat_map(|node| flights_in(&folder.join(node.to_string()))).collect()
 }
 
 #[test]
 fn flight_recordings_of_a_cluster_replay_to_the_same_outputs() {
-    for (payloads, base_port) in [(Payloads::Hashed, 27_400), (Payloads::Whole, 27_410)] {
+    for payloads in [Payloads::Hashed, Payloads::Whole] {
         let folder = tempfile::tempdir().expect("a folder");
-        let flights = block_on(fly(folder.path(), base_port, payloads));
+        let flights = block_on(fly(folder.path(), payloads));
         assert_eq!(flights.len(), 6);
         for path in flights {
             let bytes = std::fs::read(&path).expect("a flight");
@@ -189,14 +182,14 @@ fn production_panic_becomes_a_report_in_two_commands() {
 }
 
 /// The flights of a small cluster, for what is done with one on the ground.
-fn a_flight(folder: &Path, base_port: u16) -> PathBuf {
-    block_on(fly(folder, base_port, Payloads::Hashed)).swap_remove(0)
+fn a_flight(folder: &Path) -> PathBuf {
+    block_on(fly(folder, Payloads::Hashed)).swap_remove(0)
 }
 
 #[test]
 fn branching_can_drop_some_inputs_but_not_a_completed_write() {
     let folder = tempfile::tempdir().expect("a folder");
-    let path = a_flight(folder.path(), 27_420);
+    let path = a_flight(folder.path());
     let flight = decode_flight(&std::fs::read(&path).expect("a flight")).expect("a flight");
     let inputs: Vec<&Input> = flight.steps.iter().filter_map(as_input).collect();
     let command_line = |number: usize| {
@@ -232,7 +225,7 @@ fn as_input(step: &Step) -> Option<&Input> {
 #[test]
 fn invalid_or_altered_flight_recording_is_rejected_or_diverges() {
     let folder = tempfile::tempdir().expect("a folder");
-    let path = a_flight(folder.path(), 27_430);
+    let path = a_flight(folder.path());
     let bytes = std::fs::read(&path).expect("a flight");
     assert_eq!(decode_flight(b"something else").unwrap_err(), FlightError::NoFlight);
     let mut later = bytes.clone();

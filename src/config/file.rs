@@ -124,7 +124,7 @@ impl RaftNode {
         path: impl Into<PathBuf>,
         state_machine: S,
     ) -> Result<RaftNode, NodeFileError> {
-        RaftNode::from_file_boxed(path.into(), BoxedMachine(Box::new(state_machine))).await
+        RaftNode::from_file_boxed(path.into(), BoxedMachine::new(state_machine)).await
     }
 
     #[inline(never)]

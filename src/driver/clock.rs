@@ -56,3 +56,15 @@ impl Clock for TokioClock {
         system_time()
     }
 }
+
+/// Returns whether the clock of the current runtime is paused. tokio has no stable way to ask.
+#[cfg(feature = "quic-base")]
+#[expect(clippy::disallowed_types, reason = "it compares tokio's clock with the system's")]
+pub(crate) fn is_clock_paused() -> bool {
+    let before = tokio::time::Instant::now();
+    let real = std::time::Instant::now();
+    while real.elapsed().is_zero() {
+        core::hint::spin_loop();
+    }
+    tokio::time::Instant::now() == before
+}

@@ -56,12 +56,12 @@ use crate::swim;
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
-#[cfg(feature = "quic-base")]
-pub(crate) use self::executor::run_blocking;
 pub use self::handle::{Handle, Inbound, ReplyTo, inbox};
 pub use self::meter::Meter;
 pub use self::runtime::run_dedicated;
 pub use self::storage_thread::Completion;
+#[cfg(feature = "quic-base")]
+pub(crate) use self::{clock::is_clock_paused, executor::run_blocking};
 pub use crate::storage::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use crate::storage::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
 #[doc(hidden)]

@@ -80,6 +80,8 @@ mod snapshots;
 mod time;
 mod upgrades;
 
+use core::time::Duration;
+
 use core::fmt;
 
 use self::context::Context;
@@ -163,6 +165,8 @@ pub struct Node<S> {
     state: State,
     host: Host<S>,
     halted: Option<Halt>,
+    /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
+    first_election: Option<Duration>,
 }
 
 impl<S: StateMachine> Node<S> {
@@ -209,7 +213,7 @@ impl<S: StateMachine> Node<S> {
         cx.is_on_disk = database.is_some();
         cx.jobs.database = database;
         cx.applied_bytes = durable.logs.room().awaiting_snapshot;
-        let mut node = Node { cx, state, host: Host::new(state_machine), halted: None };
+        let mut node = Node { cx, state, host: Host::new(state_machine), halted: None, first_election: None };
         if is_damaged {
             node.cx.gate.begin_with(formation::FormationState::Damaged);
         }
@@ -250,6 +254,12 @@ impl<S: StateMachine> Node<S> {
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_priority(&mut self, priority: u8) {
         self.state.leadership.priority = priority;
+    }
+
+    /// Sets the first election timeout of a founding node that has had no input yet.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn set_first_election(&mut self, delay: Option<Duration>) {
+        self.first_election = delay;
     }
 
     /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.

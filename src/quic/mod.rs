@@ -88,6 +88,8 @@ pub use self::connection::renewal::{CertificateReloader, CredentialFiles, Renewa
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
 pub use self::join::newcomer::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
+#[doc(hidden)]
+pub use self::node::boxed::BoxedMachine;
 pub use self::node::builder::NodeBuilder;
 pub use self::node::error::RaftNodeError;
 pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
@@ -119,15 +121,11 @@ pub use crate::cluster_state::enrollment::{JoinRefusal, TokenStatus};
 #[expect(deprecated, reason = "released names stay public")]
 pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 // These enums are re-exported, because `use` cannot import variants through a type alias.
-#[cfg(feature = "config-base")]
-pub(crate) use self::client::DEFAULT_TIMEOUT;
+pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
 #[doc(hidden)]
 pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
-#[cfg(feature = "config-base")]
 pub(crate) use self::node::{
-    boxed::{BoxedMachine, OnEvent},
-    clients::OperatorSource,
-    settings::NodeSettings,
+    boxed::OnEvent, clients::OperatorSource, control::NodeControl, settings::NodeSettings,
 };
 
 /// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].

@@ -179,6 +179,11 @@ impl ElectionClock {
         raw.raft.election_elapsed = self.timeout - 1;
     }
 
+    /// Makes the present timeout end after `delay`, unless it ends earlier anyway.
+    pub(super) fn shorten(&self, raw: &mut RawNode<Log>, delay: Duration) {
+        raw.raft.election_elapsed = self.timeout.saturating_sub(to_usize(in_ticks(delay)).max(1));
+    }
+
     /// Restarts the election timeout without a leader, in place of a campaign.
     pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;

@@ -461,6 +461,11 @@ impl Raft {
         }
     }
 
+    /// Shortens the first election timeout of a founding node.
+    pub(crate) fn campaign_after(&mut self, delay: Duration) {
+        self.clock.shorten(&mut self.raw, delay);
+    }
+
     /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
     pub(crate) fn keep_earlier_promises(&mut self) {
         self.promise.renew(self.now);

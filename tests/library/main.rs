@@ -31,7 +31,5 @@ mod help;
 mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
-#[path = "../support/severable.rs"]
-mod severable;
 #[path = "../support/mod.rs"]
 mod support;

@@ -84,7 +84,10 @@ fn manual_names_only_stages_and_cargo_targets_that_exist() {
                     [".ci/run", stage] if is_lower_case_word(stage) => {
                         script.contains(&format!("stage_{stage}()"))
                     }
-                    ["--test", name] => is_target("tests", name),
+                    // A page can show the tests of its own package.
+                    ["--test", name] => {
+                        is_target("tests", name) || page.text.contains(&format!("// tests/{name}.rs"))
+                    }
                     ["--example", name] => is_target("examples", name),
                     ["--bench", name] => is_target("benches", name),
                     _ => continue,

@@ -22,8 +22,6 @@ mod partitions_cli;
 mod partitions_load;
 mod secrets;
 mod service;
-#[path = "../support/severable.rs"]
-mod severable;
 #[cfg(target_os = "linux")]
 mod signals;
 #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! Free addresses for nodes that are stopped and restarted.
+//! Free addresses for nodes that bind their own ports: separate processes, and tests of the constructors of a node.
 #![expect(clippy::disallowed_types, reason = "a free port is found by binding it")]
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// First port. All ports are below the range from which the system assigns free ports.
 const FIRST: u32 = 20_000;
-/// Number of ports. As many ports above them are left for gossip.
+/// Number of ports.
 const COUNT: u32 = 6000;
 
 /// Returns a free address. It stays free while its node is stopped: no client and no other test of this process gets

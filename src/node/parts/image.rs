@@ -61,7 +61,7 @@ impl Image {
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let (cx, state) = self.into_parts();
-        Node { cx, state, host: Host::new(state_machine), halted: None }
+        Node { cx, state, host: Host::new(state_machine), halted: None, first_election: None }
     }
 
     fn into_parts(self) -> (Context, State) {

@@ -84,6 +84,9 @@ impl<S: StateMachine> Node<S> {
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("a newborn log contradicts nothing");
         if let Some(raft) = &mut self.cx.raft {
+            if let Some(delay) = self.first_election {
+                raft.campaign_after(delay);
+            }
             raft.campaign_if_alone();
         }
     }

@@ -146,6 +146,11 @@ impl Connections {
         lock(&self.endpoint).as_ref().map_or_else(|| self.initial.clone(), Endpoint::credentials)
     }
 
+    /// Makes the next request to an address open a new connection.
+    pub(super) fn forget(&self, address: &PeerName) {
+        lock(&self.node_connections).remove(address);
+    }
+
     /// Closes all connections. Only the first call returns the endpoint.
     pub(super) fn close(&self) -> Option<ClosedEndpoint> {
         let endpoint = lock(&self.endpoint).take()?;

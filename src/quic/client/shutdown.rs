@@ -114,7 +114,7 @@ impl Client {
         });
     }
 
-    pub(in crate::quic) fn downgrade(&self) -> WeakClient {
+    pub(crate) fn downgrade(&self) -> WeakClient {
         WeakClient(Arc::downgrade(&self.shared))
     }
 }
@@ -126,10 +126,10 @@ async fn refuse<T>() -> Result<T, ClientError> {
 }
 
 /// A reference to a client that does not keep it open.
-pub(in crate::quic) struct WeakClient(Weak<Shared>);
+pub(crate) struct WeakClient(Weak<Shared>);
 
 impl WeakClient {
-    pub(in crate::quic) fn upgrade(&self) -> Option<Client> {
+    pub(crate) fn upgrade(&self) -> Option<Client> {
         let (namespace, patience) = (Namespace::default(), super::DEFAULT_TIMEOUT);
         self.0.upgrade().map(|shared| Client { shared, namespace, patience, operation: None })
     }

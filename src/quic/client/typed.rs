@@ -41,7 +41,8 @@ use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 /// use std::time::Duration;
 ///
 /// use rivven_cluster::state_machine::Context;
-/// use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
+/// use rivven_cluster::testing::TestCluster;
+/// use rivven_cluster::{Replicated, Typed};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Clone, Default, Deserialize, Serialize)]
@@ -65,15 +66,13 @@ use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let config = RaftConfig { base_port: 9393, ..RaftConfig::default() };
-///     let node =
-///         RaftNode::with_state_machine(config, Typed::new(Counter::default())).await?;
+///     let cluster = TestCluster::start(1, || Typed::new(Counter::default())).await?;
 ///
-///     let session = node.client().open_session(Duration::from_secs(60)).await?;
+///     let session = cluster.client(1).open_session(Duration::from_secs(60)).await?;
 ///     let counter = session.typed::<Counter>();
 ///     assert_eq!(counter.apply(&5).await?, 5);
 ///     assert_eq!(counter.query(&()).await?, 5);
-///     Ok(node.shutdown().await?)
+///     Ok(cluster.shutdown().await?)
 /// }
 /// ```
 pub struct TypedClient<'a, T> {

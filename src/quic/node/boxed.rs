@@ -18,7 +18,15 @@ use crate::base::time::Instant;
 use crate::driver::Observer;
 use crate::node::{Event, Output};
 
-pub(crate) struct BoxedMachine(pub(crate) Box<dyn StateMachine + Send>);
+/// A state machine of any type.
+pub struct BoxedMachine(pub(crate) Box<dyn StateMachine + Send>);
+
+impl BoxedMachine {
+    /// Erases the type of a state machine.
+    pub fn new(state_machine: impl StateMachine + Send + 'static) -> BoxedMachine {
+        BoxedMachine(Box::new(state_machine))
+    }
+}
 
 macro_rules! forward {
     ($($method:ident($self:ident: $receiver:ty $(, $name:ident: $type:ty)*) $(-> $result:ty)?;)*) => {$(

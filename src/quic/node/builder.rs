@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system};
 use super::memory::{MemoryBudget, index_bytes};
@@ -10,7 +11,7 @@ use crate::application::state_machine::StateMachine;
 use crate::driver::recorder::{self};
 use crate::driver::{Clock, Observer, Storage, ThreadDisk, run_blocking};
 use crate::node::Config;
-use crate::quic::{ConnectionLimits, Credentials};
+use crate::quic::{ConnectionLimits, Credentials, Environment};
 
 /// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
 ///
@@ -122,12 +123,14 @@ impl From<NodeBuilder> for NodeSettings {
             index_bytes: index_bytes(&config),
             config,
             bind,
+            open_socket: Arc::new(Environment::system),
             data_dir,
             credentials,
             connections: limits,
             recorder,
             scrub_rate: None,
             priority: 0,
+            first_election: None,
             shared: None,
         }
     }

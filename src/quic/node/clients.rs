@@ -5,13 +5,13 @@ use std::sync::Mutex;
 
 use tokio::task::{JoinSet, spawn_blocking};
 
+use super::settings::OpenSocket;
 use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::node::Caller;
 use crate::quic::client::shutdown::WeakClient;
 use crate::quic::{
-    Client, ClientConfig, Credentials, EndpointError, Environment, Identity, RaftNodeError,
-    development_authority,
+    Client, ClientConfig, Credentials, EndpointError, Identity, RaftNodeError, development_authority,
 };
 
 /// Where a node finds an operator certificate.
@@ -19,6 +19,8 @@ pub(crate) enum OperatorSource {
     None,
     /// The CA of this process issues it.
     Development,
+    /// A test supplies it.
+    Given(Credentials),
     #[cfg(feature = "config-base")]
     Files(crate::quic::CredentialFiles),
 }
@@ -26,33 +28,56 @@ pub(crate) enum OperatorSource {
 pub(super) struct Clients {
     /// The client with the node's certificate.
     pub(super) own: Client,
-    /// The clients with other certificates. `None` once the node shuts down.
-    others: Mutex<Option<Vec<WeakClient>>>,
+    others: Mutex<Others>,
     /// The first address is that of the node.
     config: ClientConfig,
     ip: IpAddr,
+    open_socket: OpenSocket,
     operator: OperatorSource,
 }
 
+/// The clients with other certificates.
+#[derive(Default)]
+struct Others {
+    clients: Vec<WeakClient>,
+    /// Whether the node shuts down, and therefore opens no more.
+    is_final: bool,
+}
+
 impl Clients {
-    pub(super) fn new(own: Client, config: ClientConfig, ip: IpAddr, operator: OperatorSource) -> Clients {
-        Clients { own, others: Mutex::new(Some(Vec::new())), config, ip, operator }
+    pub(super) fn new(
+        own: Client,
+        config: ClientConfig,
+        ip: IpAddr,
+        open_socket: OpenSocket,
+        operator: OperatorSource,
+    ) -> Clients {
+        Clients { own, others: Mutex::default(), config, ip, open_socket, operator }
     }
 
     pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
         let mut others = lock(&self.others);
-        let others = others.as_mut().ok_or(RaftNodeError::Stopped)?;
-        let environment = Environment::system(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
+        if others.is_final {
+            return Err(RaftNodeError::Stopped);
+        }
+        let environment = (self.open_socket)(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
         client.attach(self.config.addresses[0].clone(), node.clone());
-        others.retain(|other| other.upgrade().is_some());
-        others.push(client.downgrade());
+        others.clients.retain(|other| other.upgrade().is_some());
+        others.clients.push(client.downgrade());
         Ok(client)
+    }
+
+    /// Returns the node's own client, and the others that are still in use.
+    pub(super) fn all(&self) -> Vec<Client> {
+        let others = lock(&self.others);
+        others.clients.iter().filter_map(WeakClient::upgrade).chain([self.own.clone()]).collect()
     }
 
     pub(super) async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
         let find: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> = match &self.operator {
             OperatorSource::None => return Err(RaftNodeError::NoOperator),
+            OperatorSource::Given(credentials) => return Ok(credentials.clone()),
             OperatorSource::Development => {
                 let cluster = self.own.credentials().identity().cluster.clone();
                 Box::new(
@@ -76,9 +101,8 @@ impl Clients {
 
     /// Returns the work that shuts all clients down, and tells the node to follow as soon as they are closed.
     pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
-        let others = lock(&self.others).take().unwrap_or_default();
-        let all =
-            ClosedOnDrop(others.iter().filter_map(WeakClient::upgrade).chain([self.own.clone()]).collect());
+        lock(&self.others).is_final = true;
+        let all = ClosedOnDrop(self.all());
         async move {
             let drains = all.clients().map(|client| async move { client.drain_and_close().await });
             let endpoints = drains.collect::<JoinSet<_>>().join_all().await;

@@ -6,6 +6,7 @@
 use core::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -117,8 +118,8 @@ pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
 pub(super) struct OwnerLink {
     /// Completes when the owner is dropped. `None` if the node has no owner.
     pub(super) owner: Option<oneshot::Receiver<Infallible>>,
-    /// Temporary directory with the node's data. It is deleted when the node has stopped.
-    pub(super) _folder: Option<tempfile::TempDir>,
+    /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
+    pub(super) _folder: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) newcomers: Option<JoinQueue>,
 }
@@ -150,13 +151,13 @@ impl NodeSettings {
         let span = self.span();
         let inside = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
-        let seams = listen(*bind)?;
+        let seams = self.listen(*bind)?;
         let salt = seams.entropy.stream("segment salt", 0).draw();
         let (storage, durable) = open_sound(&folder, &owner, salt, config.id)?;
         let storage = storage.with_index_bytes(self.index_bytes);
         let gossip_bind =
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
-        let gossip = gossip_bind.map(listen).transpose()?;
+        let gossip = gossip_bind.map(|bind| self.listen(bind)).transpose()?;
         folder.begin_service()?;
         drop(inside);
         let clock = TokioClock::start();
@@ -184,7 +185,16 @@ impl NodeSettings {
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
         let _inside = span.enter();
-        let NodeSettings { config, credentials, connections, recorder, scrub_rate, priority, .. } = self;
+        let NodeSettings {
+            config,
+            credentials,
+            connections,
+            recorder,
+            scrub_rate,
+            priority,
+            first_election,
+            ..
+        } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
         let (mut handle, receiver) = inbox();
         let inputs = handle.separate_inputs();
@@ -195,6 +205,7 @@ impl NodeSettings {
         let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
         node.offload();
         node.set_priority(priority);
+        node.set_first_election(first_election);
         if let Some(rate) = scrub_rate {
             node.set_scrub_rate(rate);
         }
@@ -236,6 +247,10 @@ impl NodeSettings {
         Err(LaunchError::OtherIdentity { found: identity.clone(), expected: self.config.id })
     }
 
+    fn listen(&self, bind: SocketAddr) -> Result<Environment, LaunchError> {
+        (self.open_socket)(bind).map_err(|error| system(&format!("cannot listen on {bind}"), error))
+    }
+
     fn span(&self) -> tracing::Span {
         tracing::error_span!("node", id = self.config.id.value())
     }
@@ -256,10 +271,6 @@ fn open_sound(
     drop(storage);
     quarantine_store(folder)?;
     open_or_quarantine(folder, open)
-}
-
-fn listen(bind: SocketAddr) -> Result<Environment, LaunchError> {
-    Environment::system(bind).map_err(|error| system(&format!("cannot listen on {bind}"), error))
 }
 
 /// Resolves a node's advertised address to the socket address on which it should listen.

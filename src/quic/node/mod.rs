@@ -7,6 +7,7 @@ pub(super) mod start;
 pub(super) mod boxed;
 pub(super) mod builder;
 pub(super) mod clients;
+pub(super) mod control;
 mod ending;
 pub(super) mod error;
 pub(super) mod launch;

@@ -21,9 +21,9 @@ const BASE_PORT: u16 = 9093;
 
 /// The configuration of a [`RaftNode`](crate::RaftNode).
 ///
-/// The defaults suit tests that run all nodes in one process. Node `n` listens on 127.0.0.1 at port `base_port + n`,
+/// The defaults suit a first try with all nodes in one process. Node `n` listens on 127.0.0.1 at port `base_port + n`,
 /// gets its certificate from a certificate authority (CA) that exists only in this process, and stores its data in a
-/// temporary directory.
+/// temporary directory. For tests, use a [`TestCluster`](crate::testing::TestCluster), which chooses free ports.
 ///
 /// For a real deployment, set [`addresses`](Self::addresses), [`data_dir`](Self::data_dir) and
 /// [`credentials`](Self::credentials). Nodes in different processes can connect only if their certificates come from

@@ -3,13 +3,14 @@
 //! It combines the sans-IO node, its driver, a segment log, the QUIC transport and a client. An application that needs
 //! another store or clock uses [`NodeBuilder`](crate::quic::NodeBuilder) instead.
 
-use core::convert::Infallible;
 use core::time::Duration;
+use std::sync::Arc;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::clients::Clients;
+use super::control::{NodeControl, Owner};
 use super::ending::Ending;
 use crate::driver::{Handle, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
@@ -44,9 +45,10 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Examples
 ///
-/// A three-node cluster in one process. [`RaftConfig`](crate::RaftConfig) shows the settings for separate hosts.
+/// A three-node cluster in one process, on ports 9094 to 9096. [`RaftConfig`](crate::RaftConfig) shows the settings for separate
+/// hosts. For tests, use a [`TestCluster`](crate::testing::TestCluster), which chooses free ports.
 ///
-/// ```
+/// ```no_run
 /// use rivven_cluster::{RaftConfig, RaftNode};
 ///
 /// #[tokio::main]
@@ -67,18 +69,24 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// }
 /// ```
 pub struct RaftNode {
-    pub(super) clients: Clients,
+    pub(super) clients: Arc<Clients>,
     pub(super) handle: Handle,
     pub(super) watched: Watched,
     pub(super) reachability: watch::Receiver<Reachability>,
     pub(super) renewal: CertificateReloader,
     pub(super) recorder: Option<recorder::Trigger>,
-    pub(super) ending: Ending,
+    pub(super) ending: Arc<Ending>,
     /// Stops the node when it is dropped.
-    pub(super) _owner: oneshot::Sender<Infallible>,
+    pub(super) owner: Arc<Owner>,
 }
 
 impl RaftNode {
+    /// Returns the control of this node, which does not keep it running.
+    pub(crate) fn control(&self) -> NodeControl {
+        let (clients, ending) = (Arc::clone(&self.clients), Arc::clone(&self.ending));
+        NodeControl { clients, handle: self.handle.clone(), ending, owner: Arc::downgrade(&self.owner) }
+    }
+
     /// Runs a task until the node has stopped.
     #[cfg(feature = "config-base")]
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
@@ -214,10 +222,10 @@ impl RaftNode {
     /// Wait until this node is the Raft leader:
     ///
     /// ```
-    /// # use rivven_cluster::{RaftConfig, RaftNode};
+    /// # use rivven_cluster::{KeyValue, testing::TestCluster};
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = RaftNode::new(RaftConfig { base_port: 9293, ..Default::default() }).await?;
+    /// # let node = TestCluster::start(1, KeyValue::default).await?.take(1);
     /// let mut leadership = node.watched().leadership;
     /// let current = *leadership.wait_for(|current| current.fencing_token().is_some()).await?;
     /// println!("this node is the leader, with fencing token {:?}", current.fencing_token());
@@ -273,8 +281,7 @@ impl RaftNode {
     ///
     /// Fails like [`shutdown`](Self::shutdown).
     pub async fn stop(&self) -> Result<(), RaftNodeError> {
-        self.ending.shut_down(|| self.clients.shut_down(self.handle.clone()));
-        self.stopped().await
+        self.control().stop().await
     }
 }
 

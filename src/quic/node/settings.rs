@@ -9,18 +9,25 @@
 //! `RaftConfig`, `NodeBuilder` and the settings of a file have only public fields, so they cannot grow. A new setting goes here,
 //! and each constructor that offers it fills it in. Nothing after this point reads a file or sends a request to configure a node.
 
+use core::time::Duration;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::driver::recorder;
 use crate::node::Config;
 use crate::quic::join::SharedSettings;
-use crate::quic::{ConnectionLimits, Credentials};
+use crate::quic::{ConnectionLimits, Credentials, Environment};
+
+/// Opens a socket of a node or of one of its clients. Port 0 selects a free port.
+pub(crate) type OpenSocket = Arc<dyn Fn(SocketAddr) -> io::Result<Environment> + Send + Sync>;
 
 /// Everything that a node needs to start.
 pub(crate) struct NodeSettings {
     pub(crate) config: Config,
     pub(crate) bind: SocketAddr,
+    pub(crate) open_socket: OpenSocket,
     pub(crate) data_dir: PathBuf,
     pub(crate) credentials: Credentials,
     pub(crate) connections: ConnectionLimits,
@@ -30,6 +37,8 @@ pub(crate) struct NodeSettings {
     /// Limit of the scrub in bytes per second, if it is not the default.
     pub(crate) scrub_rate: Option<u64>,
     pub(crate) priority: u8,
+    /// Election timeout after the bootstrap, if it is shorter than the others.
+    pub(crate) first_election: Option<Duration>,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
 }

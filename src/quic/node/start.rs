@@ -3,7 +3,9 @@
 //! A start reads the log and calls the state machine, so all of it runs where blocking is allowed. A start that fails also
 //! drops the state machine there.
 
+use std::io;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -16,12 +18,12 @@ use super::reachability;
 use super::settings::NodeSettings;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
-use crate::driver::{Clock, Disk, Meter, Observer};
+use crate::driver::{Clock, Disk, Meter, Observer, is_clock_paused};
 use crate::quic::client::DEFAULT_TIMEOUT;
 use crate::quic::join::{SharedSettings, reception};
 use crate::quic::{
-    BoxFuture, Client, ClientConfig, Environment, LaunchError, MemoryBudget, NodeBuilder, Parts, RaftConfig,
-    RaftNode, RaftNodeError, RunningNode,
+    BoxFuture, Client, ClientConfig, Credentials, Environment, LaunchError, MemoryBudget, NodeBuilder, Parts,
+    RaftConfig, RaftNode, RaftNodeError, RunningNode,
 };
 
 /// A [`RaftConfig`] with further settings. [`RaftNode::builder`] creates it.
@@ -71,7 +73,7 @@ impl RaftNodeBuilder {
     where
         S: StateMachine + Send + 'static,
     {
-        self.start_boxed(BoxedMachine(Box::new(state_machine))).await
+        self.start_boxed(BoxedMachine::new(state_machine)).await
     }
 
     #[inline(never)]
@@ -82,7 +84,7 @@ impl RaftNodeBuilder {
                 None => OperatorSource::Development,
             };
             let (settings, temporary) = self.config.into_settings(self.bind, self.budget)?;
-            RaftNode::launch(settings, operator, temporary, state_machine, OnEvent(|_| ()))
+            RaftNode::launch(settings, operator, temporary.map(Arc::new), state_machine, OnEvent(|_| ()))
         };
         Box::pin(async { spawn_blocking(start).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
@@ -150,7 +152,7 @@ impl RaftNode {
     pub(crate) fn launch<S, O>(
         settings: NodeSettings,
         operator: OperatorSource,
-        temporary: Option<tempfile::TempDir>,
+        temporary: Option<Arc<tempfile::TempDir>>,
         state_machine: S,
         observer: O,
     ) -> Result<RaftNode, RaftNodeError>
@@ -158,17 +160,20 @@ impl RaftNode {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        let environment = Environment::system(SocketAddr::new(settings.bind.ip(), 0));
-        let environment =
-            environment.map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
-        RaftNode::assemble(settings, &environment, operator, temporary, |settings, tether, own| {
+        if is_clock_paused() {
+            tracing::warn!(
+                "tokio's clock is paused, so requests time out while the node waits for its disk or its network; use real time, \
+                 or run the application in virtual time with `rivven_sim::application`"
+            );
+        }
+        RaftNode::assemble(settings, operator, temporary, |settings, tether, own| {
             settings.start_tethered(tether, state_machine, (observer, own))
         })
     }
 
     /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
     ///
-    /// `client` is the environment of the node's client. The node serves join requests.
+    /// `open_socket` opens the sockets of the node's clients. The node serves join requests.
     ///
     /// # Errors
     ///
@@ -177,7 +182,8 @@ impl RaftNode {
     pub fn start_simulated<S, O, D, C>(
         builder: NodeBuilder,
         parts: Parts<D, C>,
-        client: Environment,
+        open_socket: impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + 'static,
+        operator: Credentials,
         spawn: impl FnOnce(DriverTask) -> DriverHandle,
         state_machine: S,
         observer: O,
@@ -188,42 +194,48 @@ impl RaftNode {
         D: Disk + Send + 'static,
         C: Clock + Send + 'static,
     {
-        let settings = NodeSettings { shared: Some(SharedSettings::default()), ..builder.into() };
-        RaftNode::assemble(settings, &client, OperatorSource::None, None, |settings, tether, own| {
+        let settings = NodeSettings {
+            open_socket: Arc::new(open_socket),
+            shared: Some(SharedSettings::default()),
+            ..builder.into()
+        };
+        RaftNode::assemble(settings, OperatorSource::Given(operator), None, |settings, tether, own| {
             settings.launch(parts, Ok, spawn, tether, state_machine, (observer, own))
         })
     }
 
-    /// Opens the client of a node on `environment`, lets `start` start the node, and connects the two.
+    /// Opens the client of a node, lets `start` start the node, and connects the two.
     fn assemble(
         mut settings: NodeSettings,
-        environment: &Environment,
         operator: OperatorSource,
-        temporary: Option<tempfile::TempDir>,
+        temporary: Option<Arc<tempfile::TempDir>>,
         start: impl FnOnce(NodeSettings, OwnerLink, OwnObservers) -> Result<RunningNode, LaunchError>,
     ) -> Result<RaftNode, RaftNodeError> {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
         let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
-        let client = Client::open(environment, &settings.credentials, config.clone())?;
+        let (ip, open_socket) = (settings.bind.ip(), Arc::clone(&settings.open_socket));
+        let environment = open_socket(SocketAddr::new(ip, 0))
+            .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
+        let client = Client::open(&environment, &settings.credentials, config.clone())?;
         let (newcomers, reception) =
             settings.shared.take().map(|shared| reception::open(client.clone(), shared)).unzip();
         let (owner, dropped) = oneshot::channel();
         let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
-        let ((observer, reachability), ip) = (reachability::watch(), settings.bind.ip());
+        let (observer, reachability) = reachability::watch();
         let RunningNode { handle, watched, task, renewal, recorder } =
             start(settings, tether, (Meter::default(), observer))?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());
         Ok(RaftNode {
-            clients: Clients::new(client, config, ip, operator),
+            clients: Arc::new(Clients::new(client, config, ip, open_socket, operator)),
             handle,
             watched,
             reachability,
             renewal,
             recorder,
-            ending: Ending::new(task, reception.into_iter().collect()),
-            _owner: owner,
+            ending: Arc::new(Ending::new(task, reception.into_iter().collect())),
+            owner: Arc::new(Mutex::new(Some(owner))),
         })
     }
 }

@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use rivven_cluster::node::Caller;
-use rivven_cluster::quic::{Client, ClientConfig, ClientError, ConnectionLimits, Credentials, Environment};
+use rivven_cluster::quic::{Client, ClientError, Credentials};
+use rivven_cluster::testing::TestCluster;
 use tokio::time::Instant;
 
-use crate::quic::harness::{Nodes, authority, issue};
+use crate::quic::harness::{authority, builder, client_of, issue, prepare, start};
 use crate::quic::stranger::issue_expired;
 use crate::support::node;
 
 /// Time for which a client retries.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-fn client(nodes: &Nodes, credentials: &Credentials) -> Client {
-    let config = ClientConfig { addresses: nodes.addresses.values().cloned().collect(), timeout: PATIENCE };
-    Client::open(&Environment::for_client().expect("a socket"), credentials, config)
-        .expect("sound credentials")
+fn client(cluster: &TestCluster, credentials: &Credentials) -> Client {
+    client_of(cluster, [1], credentials).with_timeout(PATIENCE)
 }
 
 /// Checks that the command was rejected for this reason, and certainly not executed.
@@ -29,46 +28,43 @@ async fn is_turned_away(client: &Client, why: &str) {
 
 #[tokio::test]
 async fn a_client_with_an_expired_certificate_fails_at_once() {
-    let (nodes, authority, folder) = (Nodes::new(1), authority(), tempfile::tempdir().expect("a folder"));
-    let _running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
-    let (certificate, key) = issue_expired(&authority, folder.path());
+    let (cluster, folder) = (start(builder(1)).await, tempfile::tempdir().expect("a folder"));
+    let (certificate, key) = issue_expired(cluster.authority(), folder.path());
     let expired = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("it is one");
     assert!(expired.verify().is_err());
     let began = Instant::now();
-    is_turned_away(&client(&nodes, &expired), "our certificate has expired").await;
+    is_turned_away(&client(&cluster, &expired), "our certificate has expired").await;
     assert!(began.elapsed() < PATIENCE, "it does not ask again and again");
 }
 
 #[tokio::test]
 async fn running_client_reloads_its_certificate() {
-    let (nodes, authority, earlier) = (Nodes::new(1), authority(), authority());
-    let _running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
-    let client = client(&nodes, &issue(&earlier, "test", Caller::Client));
+    let (cluster, earlier) = (start(builder(1)).await, authority());
+    let client = client(&cluster, &issue(&earlier, "test", Caller::Client));
     client.put("key", "value").await.expect_err("the node does not know this authority");
-    let operator = client.certificate_reloader().renew(&issue(&authority, "test", Caller::Operator));
+    let operator = client.certificate_reloader().renew(&issue(cluster.authority(), "test", Caller::Operator));
     operator.expect_err("this client is no operator");
     client
         .certificate_reloader()
-        .renew(&issue(&authority, "test", Caller::Client))
+        .renew(&issue(cluster.authority(), "test", Caller::Client))
         .expect("a sound certificate");
     client.put("key", "value").await.expect("the node accepts it now");
 }
 
 #[tokio::test]
 async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
-    let (mut nodes, authority) = (Nodes::new(1), authority());
+    let mut cluster = prepare(builder(1));
     // One address gets at most half of the connections, so that others are left for other addresses.
-    nodes.limits = ConnectionLimits { client_connections_max: 2, ..Default::default() };
-    let _running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
-    let credentials = issue(&authority, "test", Caller::Client);
-    let first = client(&nodes, &credentials);
+    cluster.launch(1, |node| node.limits.client_connections_max = 2).await.expect("a node");
+    let credentials = issue(cluster.authority(), "test", Caller::Client);
+    let first = client(&cluster, &credentials);
     first.put("key", "value").await.expect("there is a place");
-    is_turned_away(&client(&nodes, &credentials), "serves 2 clients at most").await;
+    is_turned_away(&client(&cluster, &credentials), "serves 2 clients at most").await;
 }
 
 #[tokio::test]
 async fn ca_is_rotated_while_both_are_trusted() {
-    let (nodes, old, new) = (Nodes::new(1), authority(), authority());
+    let (mut cluster, old, new) = (prepare(builder(1)), authority(), authority());
     let folder = tempfile::tempdir().expect("a folder");
     let identity = |caller| issue(&old, "test", caller).identity().clone();
     let files = |authority: &rivven_cluster::quic::Authority, caller, name: &str| {
@@ -84,9 +80,12 @@ async fn ca_is_rotated_while_both_are_trusted() {
 
     let (certificate, key) = files(&old, Caller::Node(node(1)), "node");
     let of_node = Credentials::read(&both_path, &certificate, &key).expect("sound files");
-    let _running = nodes.launch(1, of_node).expect("a node");
+    cluster.launch(1, |node| node.credentials = of_node).await.expect("a node");
     let (certificate, key) = files(&new, Caller::Client, "client");
     let of_client = Credentials::read(&both_path, &certificate, &key).expect("sound files");
-    client(&nodes, &of_client).put("key", "value").await.expect("the new authority is trusted");
-    client(&nodes, &issue(&old, "test", Caller::Client)).put("key", "value").await.expect("and the old one");
+    client(&cluster, &of_client).put("key", "value").await.expect("the new authority is trusted");
+    client(&cluster, &issue(&old, "test", Caller::Client))
+        .put("key", "value")
+        .await
+        .expect("and the old one");
 }

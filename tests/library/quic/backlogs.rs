@@ -8,7 +8,8 @@ use rivven_cluster::client::{GroupOptions, GroupPositions, NewTopic, ProducerSet
 use rivven_cluster::id::Offset;
 use rivven_cluster::kv::Transaction;
 use rivven_cluster::proto::partition::records::Record;
-use rivven_cluster::{GroupConsumer, PartitionManager, Producer, RaftNode};
+use rivven_cluster::testing::TestCluster;
+use rivven_cluster::{GroupConsumer, PartitionManager, Producer};
 use tokio::time::timeout;
 
 use crate::quic::records::cluster;
@@ -16,8 +17,8 @@ use crate::quic::records::cluster;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Starts a cluster with ten records in one partition.
-async fn with_backlog(base_port: u16) -> (Vec<RaftNode>, Arc<PartitionManager>) {
-    let (nodes, partitions) = cluster(base_port).await;
+async fn with_backlog() -> (TestCluster, Arc<PartitionManager>) {
+    let (nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.expect("it is created");
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
     for _ in 0..10 {
@@ -38,7 +39,7 @@ async fn next(member: &mut GroupConsumer) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_commits_in_parts_and_starts_at_a_supplied_position() {
-    let (_nodes, partitions) = with_backlog(18_370).await;
+    let (_nodes, partitions) = with_backlog().await;
     let positions = GroupPositions::new(partitions.clone(), "billing", "orders");
     let committed =
         async || positions.committed().await.expect("it answers")[&0].as_ref().map(|it| it.offset().value());
@@ -66,7 +67,7 @@ async fn member_commits_in_parts_and_starts_at_a_supplied_position() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_stops_polling_is_evicted_and_rejoins() {
-    let (_nodes, partitions) = with_backlog(18_390).await;
+    let (_nodes, partitions) = with_backlog().await;
     let mut options = GroupOptions::default();
     options.poll_interval_max = Some(Duration::from_millis(500));
     let mut hung = join(&partitions, options).await;

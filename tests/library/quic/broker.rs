@@ -12,7 +12,7 @@ use crate::quic::records::cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opaque_batches_are_stored_unchanged_and_can_be_found_and_deleted() {
-    let (_nodes, partitions) = cluster(18_350).await;
+    let (_nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.expect("it is created");
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
     producer.send(Record { key: None, value: "plain".into() }).await.expect("it is written");

@@ -2,7 +2,7 @@
 //!
 //! Waiting programs are counted by their keys in the map, so no test has to guess how long something takes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,47 +10,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Operation, Query, Range, Refusal, Test, Transaction, looks_like_a_query};
-use rivven_cluster::node::Status;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
-use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard, RECIPE_PREFIX, RaftConfig, RaftNode};
+use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard, RECIPE_PREFIX};
+use rivven_cluster::testing::TestCluster;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{Cluster, Nodes, PATIENCE, free_addresses, shut_down, until};
-use crate::quic::harness::{authority, issue};
+use crate::quic::harness::{PATIENCE, authority, builder, external, issue, poll, prepare, start};
 use rivven_cluster::node::Caller;
 
 /// Lifetime of leases that must not end during a test.
 const LONG: Duration = Duration::from_secs(60);
 
-impl Cluster {
-    /// Waits until one of the running nodes leads, and all of them know it.
-    async fn leader(&self) -> u64 {
-        let leader = |status: &Status| {
-            let leader = status.raft.as_ref()?.leader?.value();
-            self.running.contains_key(&leader).then_some(leader)
-        };
-        let mut found = BTreeSet::new();
-        for running in self.running.values() {
-            let status = until(running, "a leader", |status| leader(status).is_some()).await;
-            found.extend(leader(&status));
-        }
-        found.pop_last().expect("a node runs")
-    }
+/// Starts a cluster, and waits until it has all features.
+async fn with_all_features() -> TestCluster {
+    let cluster = start(builder(3)).await;
+    let level = async || cluster.client(1).metadata().await.expect("a majority is up").1.feature_level();
+    poll(level, |level| *level == FEATURE_LEVEL).await;
+    cluster
+}
 
-    /// Starts a cluster, and waits until it has all features.
-    async fn with_all_features() -> Cluster {
-        let cluster = Cluster::start(3);
-        let client = cluster.client();
-        let raised = async {
-            while client.metadata().await.expect("a majority is up").1.feature_level() < FEATURE_LEVEL {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        soon(raised).await;
-        cluster
-    }
+async fn follower(cluster: &TestCluster) -> u64 {
+    cluster.leader().await.expect("a leader") % 3 + 1
 }
 
 /// Waits for something that happens soon, or never.
@@ -90,10 +72,10 @@ async fn its_turn(waiting: Waiting) -> LockGuard {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_has_all_features_immediately_even_with_a_node_down() {
-    let mut cluster = Cluster::with_all_features().await;
-    let client = cluster.client();
+    let mut cluster = with_all_features().await;
+    let client = external(&cluster);
     client.put("earlier", "1").await.expect("a majority is up");
-    cluster.stop(3).await;
+    cluster.stop(3).await.expect("it stops");
     soon(client.lock("lock", LONG))
         .await
         .expect("two of three are enough")
@@ -117,8 +99,8 @@ async fn new_cluster_has_all_features_immediately_even_with_a_node_down() {
 /// Two keys always change together, and the keys between them are so long that the range has several pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_pages_of_a_range_form_a_consistent_snapshot() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     for key in ["range/b", "range/c", "range/d", "range/e"] {
         client.put(key, vec![7; 600 * 1024]).await.expect("a majority is up");
     }
@@ -127,7 +109,7 @@ async fn all_pages_of_a_range_form_a_consistent_snapshot() {
         client.transact(&Transaction::new().then(first).then(last)).await.expect("a majority is up");
     };
     write(&client, 0).await;
-    let writer = cluster.client();
+    let writer = external(&cluster);
     let writing = async {
         for number in 1.. {
             write(&writer, number).await;
@@ -150,10 +132,10 @@ async fn all_pages_of_a_range_form_a_consistent_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_start() {
-    let mut cluster = Cluster::start(3);
-    let watching = cluster.client().watch(Range::key("counter"), None).await;
+    let mut cluster = start(builder(3)).await;
+    let watching = external(&cluster).watch(Range::key("counter"), None).await;
     let mut watching = watching.expect("a majority is up");
-    let session = cluster.client().open_session(LONG).await.expect("a majority is up");
+    let session = external(&cluster).open_session(LONG).await.expect("a majority is up");
     let (stop, is_stopped) = watch::channel(false);
     let (progress, mut written) = watch::channel(0_u64);
     let writing = tokio::spawn(async move {
@@ -181,11 +163,11 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
         }
     });
     for _ in 0..2 {
-        let leader = cluster.leader().await;
-        cluster.stop(leader).await;
+        let leader = cluster.leader().await.expect("a leader");
+        cluster.stop(leader).await.expect("it stops");
         let before = *written.borrow_and_update();
         drop(soon(written.wait_for(|now| *now > before + 10)).await.expect("it writes"));
-        cluster.launch(leader);
+        cluster.restart(leader).await.expect("it starts");
     }
     stop.send_replace(true);
     soon(writing).await.expect("no panic");
@@ -196,8 +178,9 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock() {
-    let cluster = Cluster::start(3);
-    let (client, (holder, cut_off)) = (cluster.client(), cluster.severable_client());
+    let mut cluster = start(builder(3)).await;
+    let follower = follower(&cluster).await;
+    let (client, holder) = (cluster.client(follower % 3 + 1).clone(), cluster.client(follower).clone());
     let lifetime = Duration::from_secs(3);
     let held = holder.lock("lock", lifetime).await.expect("no other program wants it");
     let lost = held.lease().clone();
@@ -208,7 +191,7 @@ async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock
         next
     })
     .await;
-    cut_off();
+    cluster.isolate(follower).await.expect("a leader");
     timeout(lifetime, held.lease().lost()).await.expect("it learns in time");
     assert_eq!(held.lease().lock("other").await.expect_err("it is lost"), ClientError::LeaseLost);
     assert!(its_turn(next).await.token() > held.token());
@@ -216,8 +199,8 @@ async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_granted_in_fifo_order() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let mut held = lease(&client).await.lock("lock").await.expect("no other program wants it");
     let mut waiting = Vec::new();
     for places in 2..=4 {
@@ -234,8 +217,8 @@ async fn lock_is_granted_in_fifo_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canceled_waiter_leaves_the_lock_queue() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let first = lease(&client).await.lock("lock").await.expect("no other program wants it");
     let impatient = enqueue(&client, 2, |lease| async move { lease.lock("lock").await }).await;
     let patient = enqueue(&client, 3, |lease| async move { lease.lock("lock").await }).await;
@@ -249,8 +232,8 @@ async fn canceled_waiter_leaves_the_lock_queue() {
 /// The program gives up after its request was sent, and before the answer has come. It keeps its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let (impatient, other) = (lease(&client).await, lease(&client).await);
     tokio::select! {
         biased;
@@ -265,8 +248,8 @@ async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
 /// As in a callback of another library, or at the end of a synchronous `main`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let lease = lease(&client).await;
     let held = lease.lock("lock").await.expect("no other program wants it");
     let thread = std::thread::Builder::new().spawn(move || drop(held)).expect("there are threads");
@@ -275,14 +258,15 @@ async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
     assert!(lease.remaining().is_some());
 }
 
-/// The cluster needs more than a second to form, and the lease is opened before that.
+/// The cluster forms after more than a second, and the lease is opened before that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_opened_during_an_outage_stays_valid() {
-    let mut cluster = Cluster::prepare(Nodes::new(3));
-    let client = cluster.client();
+    let mut cluster = prepare(builder(3));
+    let client = external(&cluster);
     let opening = tokio::spawn(async move { client.lease(Duration::from_secs(1)).await });
+    sleep(Duration::from_millis(1200)).await;
     for id in 1..=3 {
-        cluster.launch(id);
+        cluster.restart(id).await.expect("it starts");
     }
     let lease = opening.await.expect("no panic").expect("a majority is up");
     assert!(lease.remaining().is_some());
@@ -290,8 +274,8 @@ async fn lease_opened_during_an_outage_stays_valid() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let first = lease(&client).await.lock_shared("lock").await.expect("no program wants it alone");
     let second = lease(&client).await.lock_shared("lock").await.expect("no program wants it alone");
     let alone = enqueue(&client, 3, |lease| async move { lease.lock("lock").await }).await;
@@ -308,8 +292,8 @@ async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_that_all_clients_find() {
-    let cluster = Cluster::start(3);
-    let (client, observer) = (cluster.client(), cluster.client());
+    let cluster = start(builder(3)).await;
+    let (client, observer) = (external(&cluster), external(&cluster));
     assert_eq!(observer.leader("shard 1").await, Ok(None));
     let first = lease(&client).await.elect("shard 1", "10.0.0.1:80").await.expect("the only candidate");
     let second =
@@ -325,8 +309,8 @@ async fn an_election_has_one_leader_that_all_clients_find() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_semaphore_has_as_many_holders_as_permits() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let first = lease(&client).await.acquire("pool", 2).await.expect("there is a permit");
     let second = lease(&client).await.acquire("pool", 2).await.expect("there is a permit");
     let third = enqueue(&client, 3, |lease| async move { lease.acquire("pool", 2).await }).await;
@@ -342,8 +326,8 @@ async fn a_semaphore_has_as_many_holders_as_permits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barrier_opens_when_all_participants_have_arrived() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let first = enqueue(&client, 1, |lease| async move { lease.barrier("start", 3).await }).await;
     let second = enqueue(&client, 2, |lease| async move { lease.barrier("start", 3).await }).await;
     assert!(!first.is_finished() && !second.is_finished(), "one is missing");
@@ -356,15 +340,16 @@ async fn barrier_opens_when_all_participants_have_arrived() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
-    let cluster = Cluster::start(3);
-    let ((client, cut_off), other) = (cluster.severable_client(), cluster.client());
+    let mut cluster = start(builder(3)).await;
+    let follower = follower(&cluster).await;
+    let (client, other) = (cluster.client(follower).clone(), cluster.client(follower % 3 + 1).clone());
     let stays = enqueue(&other, 1, |lease| async move { lease.barrier("start", 2).await }).await;
     let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
     let passed = soon(lease.barrier("start", 2)).await.expect("all have come");
     let _stays = its_turn(stays).await;
     let leaves = tokio::spawn(passed.leave());
     sleep(Duration::from_millis(300)).await;
-    cut_off();
+    cluster.isolate(follower).await.expect("a leader");
     assert_eq!(soon(leaves).await.expect("no panic"), Err(ClientError::LeaseLost));
 }
 
@@ -372,8 +357,8 @@ async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
     const PROGRAMS: usize = 30;
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let mut leases = Vec::new();
     for _ in 0..PROGRAMS {
         leases.push(lease(&client).await);
@@ -394,8 +379,8 @@ async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_is_listed_until_it_leaves_or_its_lease_ends() {
-    let cluster = Cluster::start(3);
-    let (client, crashing) = (cluster.client(), cluster.client());
+    let cluster = start(builder(3)).await;
+    let (client, crashing) = (external(&cluster), external(&cluster));
     let listed = async || client.instances("api").await.expect("a majority is up");
     let first = lease(&client).await.register("api", "10.0.0.1:80").await.expect("a majority is up");
     let short = crashing.lease(Duration::from_secs(3)).await.expect("a majority is up");
@@ -412,8 +397,8 @@ async fn an_instance_is_listed_until_it_leaves_or_its_lease_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_and_keys_may_have_any_characters() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     // One lease can hold all of these locks at the same time, since none is the same as another.
     let lease = lease(&client).await;
     let mut held = Vec::new();
@@ -435,8 +420,8 @@ async fn names_and_keys_may_have_any_characters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_timeout_reports_the_current_holder() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let (first, second) = (lease(&client).await, lease(&client).await);
     first.set_description("program 1").await.expect("a majority is up");
     let held = first.lock("lock").await.expect("no other program wants it");
@@ -456,8 +441,8 @@ async fn lock_timeout_reports_the_current_holder() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_that_is_ended_or_dropped_frees_everything_at_once() {
-    let cluster = Cluster::with_all_features().await;
-    let client = cluster.client();
+    let cluster = with_all_features().await;
+    let client = external(&cluster);
     let (ended, dropped) = (lease(&client).await, lease(&client).await);
     let hold = |key| Transaction::new().then(Operation::hold(key, "x"));
     let session = dropped.session().clone();
@@ -482,8 +467,8 @@ async fn a_lease_that_is_ended_or_dropped_frees_everything_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_is_notified_when_its_key_is_deleted() {
-    let cluster = Cluster::with_all_features().await;
-    let client = cluster.client();
+    let cluster = with_all_features().await;
+    let client = external(&cluster);
     let lease = lease(&client).await;
     let held = lease.lock("lock").await.expect("no other program wants it");
     let other = lease.lock("other").await.expect("no other program wants it");
@@ -504,8 +489,8 @@ async fn holder_is_notified_when_its_key_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_can_update_its_value_and_elections_are_namespaced() {
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let (shop, blog) = (client.with_prefix("shop/"), client.with_prefix("blog/"));
     let elected = lease(&shop).await.elect("boss", "starting").await.expect("the only candidate");
     elected.set_value("ready").await.expect("a majority is up");
@@ -533,8 +518,8 @@ async fn leader_can_update_its_value_and_elections_are_namespaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
     const PROGRAMS: usize = 5;
-    let cluster = Cluster::start(3);
-    let client = cluster.client();
+    let cluster = start(builder(3)).await;
+    let client = external(&cluster);
     let begun = Arc::new(AtomicUsize::new(0));
     let mut programs = JoinSet::new();
     for _ in 0..PROGRAMS {
@@ -558,23 +543,10 @@ async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
     until_queued(&client, 0).await;
 }
 
-/// Starts nodes with the built-in map and a client each.
-pub async fn start_raft_nodes(count: u64) -> Vec<RaftNode> {
-    let addresses = free_addresses(count).into_iter().map(|(id, name)| (id, name.as_str().to_owned()));
-    let addresses: BTreeMap<u64, String> = addresses.collect();
-    let mut nodes = Vec::new();
-    for node_id in 1..=count {
-        let peers = (1..=count).filter(|peer| *peer != node_id).collect();
-        let config = RaftConfig { node_id, peers, addresses: addresses.clone(), ..RaftConfig::default() };
-        nodes.push(RaftNode::new(config).await.expect("it starts"));
-    }
-    nodes
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_clients_of_two_nodes_share_locks_and_watch_each_other() {
-    let nodes = start_raft_nodes(3).await;
-    let (one, two) = (nodes[0].client(), nodes[1].client());
+    let cluster = start(builder(3)).await;
+    let (one, two) = (cluster.client(1), cluster.client(2));
     let first = one.lock("lock", LONG).await.expect("no other program wants it");
     let second = enqueue(two, 2, |lease| async move { lease.lock("lock").await }).await;
     for (writer, watcher, value) in [(one, two, "1"), (two, one, "2")] {
@@ -592,12 +564,12 @@ async fn the_clients_of_two_nodes_share_locks_and_watch_each_other() {
     }
     first.release().await.expect("a majority is up");
     its_turn(second).await.release().await.expect("a majority is up");
-    shut_down(nodes).await;
+    cluster.shutdown().await.expect("it stops");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_of_a_single_node_needs_no_network() {
-    let node = start_raft_nodes(1).await.remove(0);
+    let node = start(builder(1)).await.take(1);
     // No handshake with a certificate of another CA succeeds.
     let client = node.client_as(&issue(&authority(), "test", Caller::Client)).expect("a socket");
     let mut watching = client.watch(Range::prefix("key"), None).await.expect("the node is here");

@@ -9,7 +9,6 @@ use rivven_cluster::quic::{
     ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings, StartAt,
 };
 
-use crate::quic::harness::shut_down;
 use crate::quic::records::cluster;
 
 const TOPIC: &str = "jobs";
@@ -42,7 +41,7 @@ async fn assert_is_replaced(consumer: &mut Consumer) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn position_in_a_deleted_topic_deletes_nothing_from_its_successor() {
-    let (nodes, partitions) = cluster(19_760).await;
+    let (nodes, partitions) = cluster().await;
     create(&partitions).await;
     let (running, position) = read_all(&partitions).await;
     partitions.delete_topic(TOPIC).await.expect("it is deleted");
@@ -59,15 +58,15 @@ async fn position_in_a_deleted_topic_deletes_nothing_from_its_successor() {
         assert_eq!(resumed.delete_before(position.offset()).await, Ok(position.offset()));
         assert_eq!(resumed.position(), Some(&position));
     }
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn position_in_another_cluster_deletes_nothing() {
-    let ((nodes, partitions), (other_nodes, others)) = tokio::join!(cluster(19_770), cluster(19_780));
+    let ((nodes, partitions), (other_nodes, others)) = tokio::join!(cluster(), cluster());
     tokio::join!(create(&partitions), create(&others));
     let (_, position) = read_all(&partitions).await;
     assert_is_replaced(&mut Consumer::resume(others.clone(), TOPIC, position)).await;
     read_all(&others).await;
-    tokio::join!(shut_down(nodes), shut_down(other_nodes));
+    tokio::try_join!(nodes.shutdown(), other_nodes.shutdown()).expect("they stop");
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rivven_cluster::client::ClientError;
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::Rejection;
+use rivven_cluster::node::{Config, Rejection};
 use rivven_cluster::quic::{NodeBuilder, RaftNodeError};
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::{KeyValue, RaftConfig, RaftNode, Replicated, Typed};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::ports::free_address;
-use crate::quic::harness::{Nodes, authority, issue, poll, shut_down};
+use crate::quic::harness::{authority, issue, poll, shut_down};
 use crate::support::node as id;
 
 /// Returns the configurations of nodes that store their data in `folder`. The first three are the founders.
@@ -157,9 +157,10 @@ async fn state_machine_is_dropped_off_the_task_after_a_failed_start_and_without_
     poll(async || Arc::strong_count(&process), |count| *count == 1).await;
     assert_released(&process);
 
-    let nodes = Nodes::new(1);
+    let bind = free_address();
+    let config = Config::new(id(1), bind.to_string().parse().unwrap(), BTreeSet::new());
     let credentials = issue(&authority(), "demo", rivven_cluster::node::Caller::Node(id(1)));
-    let builder: NodeBuilder = nodes.builder(nodes.config(1), credentials);
+    let builder = NodeBuilder::new(config, bind, folder.path().join("builder"), credentials);
     let running = builder.start(counter(&process), ()).unwrap();
     running.task.abort();
     poll(async || Arc::strong_count(&process), |count| *count == 1).await;

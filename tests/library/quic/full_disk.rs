@@ -2,23 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rivven_cluster::driver::{FileBytes, Folder, Meter, Owner, SegmentStorage, Storage as _, TokioClock};
-use rivven_cluster::id::{NodeId, Offset};
+use rivven_cluster::id::{NodeId, Offset, PeerName};
 use rivven_cluster::kv::{KeyValue, Operation, Range, Transaction};
-use rivven_cluster::node::{Caller, Partitioning, Rejection};
+use rivven_cluster::node::{Caller, Config, Partitioning, Rejection};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::partition::replicas;
 use rivven_cluster::quic::{
-    Authority, ClientError, ConsumeFailure, Consumer, Environment, NewTopic, NodeBuilder, PartitionManager,
-    PartitionSettings, Parts, ProduceFailure, Producer, ProducerSettings, RunningNode, StartAt, Written,
+    Authority, Client, ClientConfig, ClientError, ConsumeFailure, Consumer, Environment, NewTopic,
+    NodeBuilder, PartitionManager, PartitionSettings, Parts, ProduceFailure, Producer, ProducerSettings,
+    RunningNode, StartAt, Written,
 };
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{Nodes, authority, issue};
+use crate::ports::free_address;
+use crate::quic::harness::{authority, issue};
 use crate::quic::records::quick_fencing;
 
 /// Length of a segment in bytes.
@@ -131,28 +135,57 @@ impl FileBytes for SmallFile {
     }
 }
 
-fn launch(nodes: &Nodes, authority: &Authority, id: u64, folder: &SmallFolder) -> Option<RunningNode> {
-    let mut config = nodes.config(id);
+/// The addresses and the authority of nodes with stores of their own, which a `TestCluster` cannot start.
+struct Nodes {
+    addresses: BTreeMap<u64, SocketAddr>,
+    authority: Authority,
+}
+
+impl Nodes {
+    fn new(count: u64) -> Arc<Nodes> {
+        Arc::new(Nodes {
+            addresses: (1..=count).map(|id| (id, free_address())).collect(),
+            authority: authority(),
+        })
+    }
+
+    fn name(&self, id: u64) -> PeerName {
+        self.addresses[&id].to_string().parse().expect("a sound name")
+    }
+
+    fn client(&self, caller: Caller) -> Client {
+        let addresses = self.addresses.keys().map(|id| self.name(*id)).collect();
+        let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
+        let credentials = issue(&self.authority, "test", caller);
+        Client::open(&Environment::for_client().expect("a socket"), &credentials, config)
+            .expect("sound credentials")
+    }
+}
+
+fn launch(nodes: &Nodes, id: u64, folder: &SmallFolder) -> Option<RunningNode> {
+    let node = NodeId::new(id).expect("not 0");
+    let peers = nodes.addresses.keys().filter(|peer| **peer != id).map(|peer| nodes.name(*peer)).collect();
+    let mut config = Config::new(node, nodes.name(id), peers);
+    config.limits.founding_delay = Duration::ZERO;
     // Consumers read from the disk.
     let replicas = replicas::Settings { tail_bytes: SHORT, ..Default::default() };
     config.partitioning =
         Some(Partitioning { settings: quick_fencing(), replicas, ..Partitioning::default() });
-    let node = NodeId::new(id).expect("not 0");
     let owner = Owner { cluster: "test".parse().expect("a sound name"), node };
     let segment_bytes = u64::try_from(folder.segment_bytes).ok()?;
     let mut storage = SegmentStorage::resume_sized(folder.clone(), &owner, id, segment_bytes, |_| {}).ok()?;
     let durable = storage.recover().ok()?;
-    let seams = Environment::system(nodes.address(id)).ok()?;
+    let seams = Environment::system(nodes.addresses[&id]).ok()?;
     let parts = Parts { seams, gossip: None, storage, durable, clock: TokioClock::start() };
-    let credentials = issue(authority, "test", Caller::Node(node));
-    let launch = NodeBuilder::new(config, nodes.address(id), nodes.folder.path().to_owned(), credentials);
+    let credentials = issue(&nodes.authority, "test", Caller::Node(node));
+    let launch = NodeBuilder::new(config, nodes.addresses[&id], PathBuf::new(), credentials);
     launch.start_on(parts, KeyValue::default(), Meter::default()).ok()
 }
 
 /// Restarts a node whenever it halts, as a supervisor does.
-async fn supervise(nodes: Arc<Nodes>, authority: Arc<Authority>, id: u64, folder: SmallFolder) {
+async fn supervise(nodes: Arc<Nodes>, id: u64, folder: SmallFolder) {
     loop {
-        if let Some(running) = launch(&nodes, &authority, id, &folder) {
+        if let Some(running) = launch(&nodes, id, &folder) {
             let halted = running.task.await.expect("no panic");
             eprintln!("node {id} has halted: {halted:?}");
         }
@@ -172,12 +205,12 @@ async fn produce(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_with_full_disks_recovers_when_a_topic_is_deleted() {
-    let (nodes, authority) = (Arc::new(Nodes::new(3)), Arc::new(authority()));
+    let nodes = Nodes::new(3);
     let mut supervisors = JoinSet::new();
     for id in 1..=3 {
-        supervisors.spawn(supervise(nodes.clone(), authority.clone(), id, SmallFolder::new(SHORT)));
+        supervisors.spawn(supervise(nodes.clone(), id, SmallFolder::new(SHORT)));
     }
-    let client = nodes.client(&issue(&authority, "test", Caller::Operator));
+    let client = nodes.client(Caller::Operator);
     let partitions = PartitionManager::open(client, PartitionSettings::default()).await.expect("it opens");
     partitions.wait_for_nodes(3).await;
     let partitions = Arc::new(partitions);
@@ -233,10 +266,10 @@ async fn cluster_with_full_disks_recovers_when_a_topic_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_fill_the_disk_can_be_deleted() {
-    let (nodes, authority) = (Arc::new(Nodes::new(1)), Arc::new(authority()));
+    let nodes = Nodes::new(1);
     let mut supervisor = JoinSet::new();
-    supervisor.spawn(supervise(nodes.clone(), authority.clone(), 1, SmallFolder::new(LONG)));
-    let client = nodes.client(&issue(&authority, "test", Caller::Client));
+    supervisor.spawn(supervise(nodes.clone(), 1, SmallFolder::new(LONG)));
+    let client = nodes.client(Caller::Client);
     let value = vec![7; 100_000];
     let mut number = 0;
     loop {
@@ -261,10 +294,10 @@ async fn keys_that_fill_the_disk_can_be_deleted() {
 
 /// Runs one node on this folder, with the topic `only`, whose first records fill a few segments.
 async fn alone(folder: &SmallFolder) -> (JoinSet<()>, Arc<PartitionManager>) {
-    let (nodes, authority) = (Arc::new(Nodes::new(1)), Arc::new(authority()));
+    let nodes = Nodes::new(1);
     let mut supervisor = JoinSet::new();
-    supervisor.spawn(supervise(nodes.clone(), authority.clone(), 1, folder.clone()));
-    let client = nodes.client(&issue(&authority, "test", Caller::Client));
+    supervisor.spawn(supervise(nodes.clone(), 1, folder.clone()));
+    let client = nodes.client(Caller::Client);
     let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
     let partitions = Arc::new(PartitionManager::open(client, settings).await.expect("it opens"));
     partitions.wait_for_nodes(1).await;

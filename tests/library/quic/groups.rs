@@ -45,7 +45,7 @@ fn tick_off(due: &mut BTreeSet<Bytes>, got: &GroupRecords) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_record_is_delivered_once_across_rebalances() {
-    let (_nodes, partitions) = cluster(18_310).await;
+    let (_nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 4)).await.expect("it is created");
     let (mut due, mut first) = (produce(&partitions, 0..40).await, join(&partitions).await);
     tick_off(&mut due, &next(&mut first).await);
@@ -67,7 +67,7 @@ async fn each_record_is_delivered_once_across_rebalances() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_and_position_are_committed_together_and_only_by_the_owner() {
-    let (nodes, partitions) = cluster(18_330).await;
+    let (nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.expect("it is created");
     produce(&partitions, 0..1).await;
     let result = || Transaction::new().then(Operation::put("result", "1"));
@@ -80,11 +80,11 @@ async fn results_and_position_are_committed_together_and_only_by_the_owner() {
     let start = positions.find(0, StartAt::Earliest).await.expect("it has a leader");
     positions.store(&[start]).await.expect("the group is reset");
     assert_eq!(member.commit_with(result()).await, Err(GroupFailure::Lost));
-    assert_eq!(nodes[1].client().count(Range::key("result")).await, Ok(0));
+    assert_eq!(nodes.client(2).count(Range::key("result")).await, Ok(0));
 
     let again = next(&mut member).await;
     assert!(again.records == before.records && again.token > before.token);
     assert!(member.commit_with(result()).await.expect("it is executed").is_met);
-    assert_eq!(nodes[1].client().count(Range::key("result")).await, Ok(1));
+    assert_eq!(nodes.client(2).count(Range::key("result")).await, Ok(1));
     assert_eq!(positions.committed().await, Ok([(0, Some(again.position))].into()));
 }

@@ -22,3 +22,4 @@ mod snapshots;
 mod state_machine;
 mod stranger;
 mod strangers;
+mod test_cluster;

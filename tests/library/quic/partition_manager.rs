@@ -7,15 +7,12 @@ use rivven_cluster::node::Rejection;
 use rivven_cluster::partition::metadata::{Delta, NodeState, Refusal};
 use rivven_cluster::partition::planner::{PlanNode, Proof};
 use rivven_cluster::quic::{
-    ClientError, MetadataEvent, NewTopic, PartitionError, PartitionManager, PartitionSettings, RaftNode,
-    RouteBy,
+    ClientError, MetadataEvent, NewTopic, PartitionError, PartitionManager, PartitionSettings, RouteBy,
 };
 
-use super::records::start;
-use crate::quic::harness::shut_down;
+use super::records::cluster;
 use crate::support::node as id;
 
-const BASE_PORT: u16 = 19_500;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Waits until the copy of the metadata fulfils a condition.
@@ -32,13 +29,10 @@ async fn until(partitions: &PartitionManager, is_so: impl Fn(&PartitionManager) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(start(node, BASE_PORT).await);
-    }
-    let open = |node: &RaftNode| PartitionManager::open(node.client().clone(), PartitionSettings::default());
-    let (one, two) = (open(&nodes[0]).await.expect("it opens"), open(&nodes[1]).await.expect("it opens"));
-    one.wait_for_nodes(3).await;
+    let (mut nodes, one) = cluster().await;
+    let two = PartitionManager::open(nodes.client(2).clone(), PartitionSettings::default())
+        .await
+        .expect("it opens");
     let mut news = two.subscribe();
     let topic = one.create_topic(NewTopic::new("orders", 12)).await.expect("it is created");
     // The manager that created the topic knows it at once. The other one is notified.
@@ -52,7 +46,7 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
     });
     assert_eq!(told.await.expect("it is told"), topic);
     assert_eq!(two.route("orders", RouteBy::Partition(0)), Ok(first.clone()));
-    assert_eq!(first.address.port(), BASE_PORT + u16::try_from(first.leader.value()).expect("small"));
+    assert_eq!(first.address, nodes.address(first.leader.value()));
     let by_key = two.route("orders", RouteBy::Key(b"customer 17")).expect("it is led");
     assert!(by_key.partition.number < 12);
 
@@ -77,8 +71,7 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
 
     // A node shuts down in order: others lead its partitions before it stops. Later it is fenced.
     one.add_partitions("orders", 3).await.expect("there are nodes");
-    let stopped = nodes.remove(2);
-    stopped.shutdown().await.expect("it stops");
+    nodes.stop(3).await.expect("it stops");
     let leads = |manager: &PartitionManager, node| {
         manager.with_metadata(|metadata| {
             metadata.all_partitions().filter(|(_, found)| found.leader == Some(id(node))).count()
@@ -94,5 +87,5 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
 
     one.delete_topic("orders").await.expect("it is there");
     until(&two, |two| two.route("orders", RouteBy::Partition(0)).is_err()).await;
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }

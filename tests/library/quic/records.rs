@@ -13,11 +13,12 @@ use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, PartitionRequestError, Produce};
 use rivven_cluster::quic::{
     ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, PartitionSettings, ProduceFailure,
-    Producer, ProducerSettings, RaftConfig, RaftNode, RouteBy, StartAt,
+    Producer, ProducerSettings, RouteBy, StartAt,
 };
+use rivven_cluster::testing::TestCluster;
 use tokio::task::JoinSet;
 
-use crate::quic::harness::shut_down;
+use crate::quic::harness::{builder, start};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -31,26 +32,15 @@ pub fn quick_fencing() -> Settings {
     }
 }
 
-pub async fn start(node_id: u64, base_port: u16) -> RaftNode {
-    let config = RaftConfig {
-        node_id,
-        peers: (1..=3).filter(|peer| *peer != node_id).collect(),
-        base_port,
-        partitioning: Some(Partitioning { settings: quick_fencing(), ..Partitioning::default() }),
-        ..RaftConfig::default()
-    };
-    RaftNode::new(config).await.expect("it starts")
-}
-
-pub async fn cluster(base_port: u16) -> (Vec<RaftNode>, Arc<PartitionManager>) {
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(start(node, base_port).await);
-    }
-    let client = nodes[0].client().clone();
-    let partitions = PartitionManager::open(client, PartitionSettings::default()).await.expect("it opens");
+/// Starts three nodes with partitions, and a manager on the client of node 1.
+pub async fn cluster() -> (TestCluster, Arc<PartitionManager>) {
+    let partitioning = Partitioning { settings: quick_fencing(), ..Partitioning::default() };
+    let cluster =
+        start(builder(3).configure(move |config| config.partitioning = Some(partitioning.clone()))).await;
+    let partitions = PartitionManager::open(cluster.client(1).clone(), PartitionSettings::default());
+    let partitions = partitions.await.expect("it opens");
     partitions.wait_for_nodes(3).await;
-    (nodes, Arc::new(partitions))
+    (cluster, Arc::new(partitions))
 }
 
 fn record(value: String) -> Record {
@@ -73,7 +63,7 @@ async fn read(partitions: &Arc<PartitionManager>, partition: u32, end: Offset) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
-    let (mut nodes, partitions) = cluster(19_700).await;
+    let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 2)).await.expect("it is created");
     let producer = Arc::new(Producer::new(partitions.clone(), "orders", ProducerSettings::default()));
     let mut sends = JoinSet::new();
@@ -96,9 +86,8 @@ async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
     let leader =
         (0..2).map(|number| partitions.route("orders", RouteBy::Partition(number)).expect("led").leader);
     let leader = leader.max().expect("two");
-    let place = usize::try_from(leader.value() - 1).expect("one of three");
-    if place > 0 {
-        nodes.remove(place).shutdown().await.expect("it stops");
+    if leader.value() > 1 {
+        nodes.stop(leader.value()).await.expect("it stops");
     }
     while let Some(done) = sends.join_next().await {
         let (partition, last) = done.expect("no panic");
@@ -106,12 +95,12 @@ async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
         let expected: Vec<String> = (0..1500).map(|number| format!("{number}")).collect();
         assert_eq!(values, expected, "partition {partition}");
     }
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
-    let (nodes, partitions) = cluster(19_720).await;
+    let (nodes, partitions) = cluster().await;
     let topic = NewTopic { min_in_sync: Some(2), ..NewTopic::new("orders", 1) };
     partitions.create_topic(topic).await.expect("it is created");
     let settings = ProducerSettings { timeout: Duration::from_secs(5), ..ProducerSettings::default() };
@@ -162,12 +151,12 @@ async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
         (Offset::new(4), Offset::new(4), 2)
     );
 
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
-    let (nodes, partitions) = cluster(19_740).await;
+    let (mut nodes, partitions) = cluster().await;
     let topic = NewTopic { min_in_sync: Some(2), ..NewTopic::new("orders", 1) };
     partitions.create_topic(topic).await.expect("it is created");
     let settings = ProducerSettings { timeout: Duration::from_secs(5), ..ProducerSettings::default() };
@@ -186,7 +175,7 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     let (partition, current) = (route.partition, route.epoch);
     let ask = |epoch, ask| Request::Ask { partition, epoch: Some(epoch), ask };
     let request = ask(current, PartitionRequest::Produce(produce));
-    let reply = nodes[0].client().request(&route.address, request).await.expect("it is answered");
+    let reply = nodes.client(1).request(&route.address, request).await.expect("it is answered");
     let malformed = PartitionRequestError::Malformed(RecordsError::Checksum);
     assert_eq!(reply, Reply::Told(Err(malformed)));
 
@@ -197,7 +186,7 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
         (current.next(), PartitionRequestError::EpochUnknown { current }),
     ] {
         let request = ask(epoch, PartitionRequest::Offsets);
-        let reply = nodes[0].client().request(&route.address, request).await.expect("it is answered");
+        let reply = nodes.client(1).request(&route.address, request).await.expect("it is answered");
         assert_eq!(reply, Reply::Told(Err(error)));
     }
 
@@ -209,14 +198,7 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
         led.iter().flatten().any(|route| route.leader.value() == number)
     };
     let goes = [3, 2].into_iter().find(|number| !leads(*number)).unwrap_or(3);
-    let mut left = Vec::new();
-    for (node, number) in nodes.into_iter().zip(1..) {
-        if number == goes {
-            node.shutdown().await.expect("it stops");
-        } else {
-            left.push(node);
-        }
-    }
+    nodes.stop(goes).await.expect("it stops");
     let written = producer.send(record("two are enough".to_owned())).await.expect("it is written");
     assert_eq!(written.offset, Some(Offset::new(1)));
     let is_lacking = |metadata: &Metadata| {
@@ -238,5 +220,5 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     );
     let mut nothing = Consumer::new(partitions.clone(), "strict", 0, StartAt::Earliest);
     assert_eq!(nothing.offsets().await.expect("it is led").end, Offset::new(0));
-    shut_down(left).await;
+    nodes.shutdown().await.expect("they stop");
 }

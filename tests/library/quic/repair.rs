@@ -12,23 +12,27 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Config, Integrity, Partitioning, Reply, Request, Status};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::{
-    Consumer, NewTopic, PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy, StartAt,
+    Client, Consumer, NewTopic, PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy,
+    StartAt,
 };
+use rivven_cluster::testing::TestCluster;
 use tokio::time::sleep;
 
-use crate::quic::harness::{Cluster, LONG_PATIENCE, Nodes, poll};
+use crate::quic::harness::{LONG_PATIENCE, builder, external, poll, start, status, until};
 
 /// Size of the header before the first record of a segment, in bytes.
 const SEGMENT_HEADER_BYTES: usize = 4096;
 
-fn found(configure: fn(&mut Config)) -> Cluster {
-    Cluster::start_with(Nodes { configure, client_timeout: LONG_PATIENCE, ..Nodes::new(3) })
+async fn found(configure: fn(&mut Config)) -> (TestCluster, Client) {
+    let cluster = start(builder(3).configure(configure)).await;
+    let client = external(&cluster).with_timeout(LONG_PATIENCE);
+    (cluster, client)
 }
 
 /// Scrubs a node at full speed until it has repaired this many batches, and knows of no other damage.
-async fn until_repaired(cluster: &Cluster, node: u64, batches: u64) {
-    let (client, address) = (cluster.client(), &cluster.nodes.addresses[&node]);
-    cluster.running[&node].handle.request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
+async fn until_repaired(cluster: &TestCluster, node: u64, batches: u64) {
+    let (client, address) = (external(cluster), &cluster.address(node));
+    cluster.node(node).handle().request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
     let health = async || client.health(address).await.expect("it runs").expect("this version");
     poll(health, |health| {
         let Integrity { repaired_batches, damaged_batches, passes, .. } = health.integrity;
@@ -59,58 +63,56 @@ fn names(folder: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
-    let mut cluster = found(|_| ());
-    let client = cluster.client();
+    let (mut cluster, client) = found(|_| ()).await;
     for key in 0..50 {
         client.put(format!("key {key}"), vec![7; 500]).await.expect("a majority is up");
     }
-    cluster.stop(3).await;
-    damage(&cluster.nodes.data_dir(3));
-    cluster.launch(3);
+    cluster.stop(3).await.expect("it stops");
+    damage(&cluster.data_dir(3));
+    cluster.restart(3).await.expect("it starts");
     let is_whole = |status: &Status| {
         status.raft.as_ref().is_some_and(|raft| {
             raft.voters.len() == 3 && raft.leader.is_some() && raft.indexes.applied.value() > 50
         })
     };
-    let status = cluster.until(3, is_whole).await;
+    let status = until(cluster.node(3), is_whole).await;
     assert!(matches!(status.formation, FormationState::Joined { .. }), "{status:?}");
     assert!(
-        names(&cluster.nodes.data_dir(3)).contains(&"damaged.1.log-0000000000000001".to_owned()),
+        names(&cluster.data_dir(3)).contains(&"damaged.1.log-0000000000000001".to_owned()),
         "nothing is deleted"
     );
     let stale = Request::QueryStale { query: "key 7".into() };
-    let answer = cluster.running[&3].handle.request(Caller::Operator, stale).await;
+    let answer = cluster.node(3).handle().request(Caller::Operator, stale).await;
     assert!(matches!(&answer, Some(Reply::Answer { answer, .. }) if answer.len() > 500), "{answer:?}");
     // It is a full voter again: the cluster works with it while another voter is down.
-    cluster.stop(1).await;
+    cluster.stop(1).await.expect("it stops");
     client.put("after", "repair").await.expect("two of three are up");
     // The same again, while the files that were set aside are still there.
-    cluster.launch(1);
-    cluster.until(1, is_whole).await;
-    cluster.stop(3).await;
-    damage(&cluster.nodes.data_dir(3));
-    cluster.launch(3);
-    cluster.until(3, is_whole).await;
-    assert!(names(&cluster.nodes.data_dir(3)).iter().any(|name| name.starts_with("damaged.2.")));
+    cluster.restart(1).await.expect("it starts");
+    until(cluster.node(1), is_whole).await;
+    cluster.stop(3).await.expect("it stops");
+    damage(&cluster.data_dir(3));
+    cluster.restart(3).await.expect("it starts");
+    until(cluster.node(3), is_whole).await;
+    assert!(names(&cluster.data_dir(3)).iter().any(|name| name.starts_with("damaged.2.")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_nodes_do_not_bootstrap_and_report_why_they_wait() {
-    let mut cluster = found(|_| ());
-    let client = cluster.client();
+    let (mut cluster, client) = found(|_| ()).await;
     client.put("key", "value").await.expect("a majority is up");
     for node in 1..=3 {
-        cluster.stop(node).await;
-        damage(&cluster.nodes.data_dir(node));
+        cluster.stop(node).await.expect("it stops");
+        damage(&cluster.data_dir(node));
     }
     for node in 1..=3 {
-        cluster.launch(node);
+        cluster.restart(node).await.expect("it starts");
     }
-    let status = cluster.until(1, |status| status.refusal == Some(Refusal::Damaged)).await;
+    let status = until(cluster.node(1), |status| status.refusal == Some(Refusal::Damaged)).await;
     assert_eq!(status.formation, FormationState::Damaged);
     sleep(Duration::from_secs(2)).await;
     for node in 1..=3 {
-        let status = cluster.until(node, |status| status.refusal == Some(Refusal::Damaged)).await;
+        let status = until(cluster.node(node), |status| status.refusal == Some(Refusal::Damaged)).await;
         assert_eq!((status.formation, status.raft), (FormationState::Damaged, None));
     }
 }
@@ -133,13 +135,14 @@ fn decay(folder: &Path, offset: u64) {
 /// consumer's reads, and the followers need their scrub.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
-    let mut cluster = found(|config| {
+    let (mut cluster, client) = found(|config| {
         let mut partitioning = Partitioning::default();
         partitioning.replicas.tail_bytes = 0;
         config.partitioning = Some(partitioning);
         config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2);
-    });
-    let partitions = PartitionManager::open(cluster.client(), PartitionSettings::default());
+    })
+    .await;
+    let partitions = PartitionManager::open(client, PartitionSettings::default());
     let partitions = Arc::new(partitions.await.expect("it opens"));
     partitions.wait_for_nodes(3).await;
     let topic = NewTopic { min_in_sync: Some(3), ..NewTopic::new("orders", 1) };
@@ -148,15 +151,15 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
     for offset in 0..10 {
         producer.send(Record { key: None, value: value(offset).into() }).await.expect("it is written");
     }
-    let leaders = async |cluster: &Cluster| {
-        let raft = cluster.status(1).await.raft.expect("it is formed");
+    let leaders = async |cluster: &TestCluster| {
+        let raft = status(cluster.node(1)).await.raft.expect("it is formed");
         let route = partitions.route("orders", RouteBy::Partition(0)).expect("it is led");
         (raft.term, raft.leader, route)
     };
     let before = leaders(&cluster).await;
     for (node, offsets) in [(1, [0, 4, 6]), (2, [1, 4, 5]), (3, [2, 5, 6])] {
         for offset in offsets {
-            decay(&cluster.nodes.data_dir(node), offset);
+            decay(&cluster.data_dir(node), offset);
         }
     }
 
@@ -172,11 +175,11 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
     }
     assert_eq!(leaders(&cluster).await, before);
     for node in 1..=3 {
-        cluster.stop(node).await;
+        cluster.stop(node).await.expect("it stops");
         let owner =
             Owner { cluster: "test".parse().expect("a name"), node: NodeId::new(node).expect("not 0") };
-        let folder = SystemFolder::claim(&cluster.nodes.data_dir(node)).expect("the node has stopped");
+        let folder = SystemFolder::claim(&cluster.data_dir(node)).expect("the node has stopped");
         SegmentStorage::open(folder, &owner, 0).expect("a full read finds no damage");
-        assert!(!names(&cluster.nodes.data_dir(node)).iter().any(|name| name.starts_with("damaged")));
+        assert!(!names(&cluster.data_dir(node)).iter().any(|name| name.starts_with("damaged")));
     }
 }

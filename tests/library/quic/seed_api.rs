@@ -1,23 +1,31 @@
 //! The names in the system's public description work as they are written there.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use rivven_cluster::config::Settings;
-use rivven_cluster::quic::{RaftConfig, RaftNode, RaftNodeError};
+use rivven_cluster::node::Partitioning;
+use rivven_cluster::quic::{PartitionManager, PartitionSettings, RaftConfig, RaftNode, RaftNodeError};
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{PATIENCE, free_addresses, shut_down};
+use crate::ports::free_address;
+use crate::quic::harness::{PATIENCE, shut_down};
+
+fn free_addresses(count: u64) -> BTreeMap<u64, String> {
+    (1..=count).map(|id| (id, free_address().to_string())).collect()
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_nodes_start_from_their_published_fields() {
+    let addresses = free_addresses(3);
     let node = |id: u64, peers: Vec<u64>| {
         RaftNode::new(RaftConfig {
             node_id: id,
             peers,
             election_timeout_ms: 150..300,
             heartbeat_interval_ms: 50,
-            base_port: 19_300,
+            addresses: addresses.clone(),
             ..Default::default()
         })
     };
@@ -35,7 +43,7 @@ async fn raft_nodes_start_from_their_published_fields() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_stops_when_it_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
-    let addresses = free_addresses(2).into_iter().map(|(id, address)| (id, address.to_string())).collect();
+    let addresses = free_addresses(2);
     let config = RaftConfig { node_id: 1, peers: vec![2], addresses, ..RaftConfig::default() };
     let dropped =
         RaftConfig { node_id: 2, peers: vec![1], data_dir: Some(folder.path().to_owned()), ..config.clone() };
@@ -57,6 +65,20 @@ async fn a_node_stops_when_it_is_dropped() {
     let node2 = timeout(PATIENCE, again).await.expect("its port and its folder are free");
     assert_eq!(node2.client().get("key").await.unwrap().as_deref(), Some(&b"1"[..]));
     shut_down([node1, node2]).await;
+}
+
+#[tokio::test]
+async fn node_without_an_address_listens_at_the_base_port_plus_its_id_and_can_host_partitions() {
+    let address = free_address();
+    let partitioning = Some(Partitioning::default());
+    let config =
+        RaftConfig { node_id: 2, base_port: address.port() - 2, partitioning, ..RaftConfig::default() };
+    let node = RaftNode::new(config).await.unwrap();
+    assert_eq!(node.status().await.unwrap().address.as_str(), address.to_string());
+    let partitions =
+        PartitionManager::open(node.client().clone(), PartitionSettings::default()).await.unwrap();
+    timeout(PATIENCE, partitions.wait_for_nodes(1)).await.expect("it hosts partitions");
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Caller, Config, Limits};
-use rivven_cluster::quic::{Client, ClientError, RunningNode};
+use rivven_cluster::node::Limits;
+use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
+use rivven_cluster::testing::TestCluster;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::quic::harness::{Nodes, authority, issue};
-use crate::support::node;
+use crate::quic::harness::{builder, external};
 
 const MIB: usize = 1024 * 1024;
 
@@ -44,20 +44,19 @@ impl StateMachine for Counter {
 }
 
 /// Starts a cluster of one node, and a client.
-fn start(limits: Limits) -> (Nodes, RunningNode, Client) {
-    let (nodes, authority) = (Nodes::new(1), authority());
-    let config = Config { limits, ..nodes.config(1) };
-    let credentials = issue(&authority, "test", Caller::Node(node(1)));
-    let running = nodes.builder(config, credentials).start(Counter::default(), ()).expect("it starts");
-    let client = nodes.client(&issue(&authority, "test", Caller::Client));
-    (nodes, running, client)
+async fn start(limits: Limits) -> (TestCluster, Client) {
+    let cluster =
+        builder(1).configure(move |config| config.limits = limits).start(|_| Counter::default()).await;
+    let cluster = cluster.expect("it starts");
+    let client = external(&cluster);
+    (cluster, client)
 }
 
 /// The node accepts one proposal at a time and rejects the others, so their retries arrive in any order. Most of them
 /// arrive after later commands, whose answers are longer than what a session remembers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_overtaken_by_large_responses_is_still_applied_exactly_once() {
-    let (_nodes, _running, client) = start(Limits { proposals_max: 1, ..Limits::default() });
+    let (_cluster, client) = start(Limits { proposals_max: 1, ..Limits::default() }).await;
     let session = client.open_session(Duration::from_secs(60)).await.expect("a leader of one");
     let mut commands = JoinSet::new();
     for number in 0..24_u8 {
@@ -74,7 +73,7 @@ async fn command_overtaken_by_large_responses_is_still_applied_exactly_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_session_expires_for_all_its_commands() {
-    let (_nodes, _running, client) = start(Limits::default());
+    let (_cluster, client) = start(Limits::default()).await;
     let session = client.open_session(Duration::from_secs(1)).await.expect("a leader of one");
     session.propose("a".into()).await.expect("the session lives");
     sleep(Duration::from_millis(1500)).await;
@@ -88,7 +87,7 @@ async fn idle_session_expires_for_all_its_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_response_fails_immediately_with_its_length_and_the_limit() {
-    let (_nodes, _running, client) = start(Limits::default());
+    let (_cluster, client) = start(Limits::default()).await;
     let ask = async |length: usize| client.query(Bytes::copy_from_slice(&length.to_le_bytes())).await;
     assert_eq!(ask(15 * MIB).await.expect("a leader of one").answer.len(), 15 * MIB);
     let began = Instant::now();

@@ -16,8 +16,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
-use crate::quic::coordination::start_raft_nodes;
-use crate::quic::harness::shut_down;
+use crate::ports::free_address;
+use crate::quic::harness::{builder, start};
 use crate::quic::records::cluster;
 
 /// A lease that no test waits for.
@@ -34,10 +34,9 @@ async fn manager_of(node: &RaftNode) -> Arc<PartitionManager> {
 
 #[tokio::test]
 async fn records_and_writes_in_flight_complete() {
-    let (mut nodes, partitions) = cluster(19_510).await;
+    let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 6)).await.unwrap();
-    let (node, producer) =
-        (nodes.remove(0), Producer::new(partitions, "orders", ProducerSettings::default()));
+    let (node, producer) = (nodes.take(1), Producer::new(partitions, "orders", ProducerSettings::default()));
     let (producer, mut calls) = (Arc::new(producer), JoinSet::new());
     node.client().put("first", "").await.unwrap();
     for number in 0..100 {
@@ -50,13 +49,13 @@ async fn records_and_writes_in_flight_complete() {
     }
     node.shutdown().await.unwrap();
     calls.join_all().await;
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test]
 async fn lock_passes_on_if_its_guard_is_dropped_and_stays_if_it_is_held() {
-    let (mut nodes, _) = cluster(19_520).await;
-    let node = nodes.remove(0);
+    let (mut nodes, _) = cluster().await;
+    let node = nodes.take(1);
     let lock = async |name| node.client().lock(name, HOUR).await.unwrap();
     let (dropped, cancelled, held) = (lock("dropped").await, lock("cancelled").await, lock("held").await);
     let lease = node.client().lease(HOUR).await.unwrap();
@@ -68,31 +67,31 @@ async fn lock_passes_on_if_its_guard_is_dropped_and_stays_if_it_is_held() {
 
     assert!(work.is_finished());
     assert_eq!((held.lease().remaining(), lease.remaining()), (None, None));
-    let other = nodes[0].client();
+    let other = nodes.client(2);
     for (name, holders) in [("dropped", 0), ("cancelled", 0), ("of a lease that stays", 0), ("held", 1)] {
         assert_eq!(other.lock_places(name).await.unwrap().len(), holders, "{name}");
     }
     assert_eq!(other.instances("service").await.unwrap().len(), 1);
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test]
 async fn group_member_commits_what_it_has_processed_and_leaves() {
-    let (mut nodes, partitions) = cluster(19_530).await;
+    let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.unwrap();
     Producer::new(partitions.clone(), "orders", ProducerSettings::default()).send(record(1)).await.unwrap();
     let settings = GroupSettings { lifetime: HOUR, commit_interval: HOUR, ..GroupSettings::default() };
     let mut member = GroupConsumer::join(partitions, "billing", "orders", settings.clone()).await.unwrap();
     member.next().await.unwrap();
     member.finish();
-    nodes.remove(0).shutdown().await.unwrap();
+    nodes.take(1).shutdown().await.unwrap();
 
-    let partitions = manager_of(&nodes[0]).await;
+    let partitions = manager_of(nodes.node(2)).await;
     Producer::new(partitions.clone(), "orders", ProducerSettings::default()).send(record(2)).await.unwrap();
     let mut next = GroupConsumer::join(partitions, "billing", "orders", settings).await.unwrap();
     let got = timeout(PATIENCE, next.next()).await.expect("the partition is free").unwrap();
     assert_eq!(got.records[0].offset, Offset::new(1));
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 /// Checks that a call fails as closed without waiting for a timer or a node.
@@ -112,9 +111,9 @@ async fn assert_closed<T, E: Debug + PartialEq>(call: impl Future<Output = Resul
 #[tokio::test]
 async fn every_call_of_every_object_fails_at_once() {
     use ClientError::Closed;
-    let (mut nodes, partitions) = cluster(19_540).await;
+    let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.unwrap();
-    let node = Arc::new(nodes.remove(0));
+    let node = Arc::new(nodes.take(1));
     let (client, operator) = (node.client().with_prefix("shop/"), node.operator_client().await.unwrap());
     let (session, lease) = (client.open_session(HOUR).await.unwrap(), client.lease(HOUR).await.unwrap());
     let (guard, mut watch) =
@@ -144,7 +143,7 @@ async fn every_call_of_every_object_fails_at_once() {
     assert_closed(client.put("key", ""), Closed).await;
     assert_closed(client.lock("b", HOUR), Closed).await;
     assert_closed(client.wait_applied(LogIndex::default()), Closed).await;
-    assert_closed(client.status(&"127.0.0.1:19542".parse().unwrap()), Closed).await;
+    assert_closed(client.status(&nodes.address(2)), Closed).await;
     assert_closed(operator.cluster_health(), Closed).await;
     assert_closed(session.renew(), Closed).await;
     assert_closed(session.end(), Closed).await;
@@ -164,15 +163,17 @@ async fn every_call_of_every_object_fails_at_once() {
     while metadata_events.try_recv().is_ok() || group_events.try_recv().is_ok() {}
     assert_closed(metadata_events.recv(), RecvError::Closed).await;
     assert_closed(group_events.recv(), RecvError::Closed).await;
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test]
 async fn write_without_a_quorum_fails_with_a_known_outcome() {
-    let (mut nodes, _) = cluster(19_550).await;
-    let node = nodes.remove(0);
+    let (mut nodes, _) = cluster().await;
+    let node = nodes.take(1);
     let (client, guard) = (node.client().with_timeout(HOUR), node.client().lock("a", HOUR).await.unwrap());
-    shut_down(nodes).await;
+    for other in [2, 3] {
+        nodes.stop(other).await.unwrap();
+    }
     node.watched().leadership.wait_for(|it| it.leader.is_none()).await.unwrap();
     let write = tokio::spawn(async move { client.put("key", "").await });
     yield_now().await;
@@ -183,8 +184,8 @@ async fn write_without_a_quorum_fails_with_a_known_outcome() {
 
 #[tokio::test]
 async fn stop_depends_on_no_other_caller() {
-    let (mut nodes, _) = cluster(19_560).await;
-    let node = Arc::new(nodes.remove(0));
+    let (mut nodes, _) = cluster().await;
+    let node = Arc::new(nodes.take(1));
     let _lease = node.client().lease(HOUR).await.unwrap();
     let mut parked = std::pin::pin!(node.stopped());
     timeout(Duration::ZERO, &mut parked).await.unwrap_err();
@@ -196,16 +197,16 @@ async fn stop_depends_on_no_other_caller() {
     tokio::task::spawn_blocking(begin_on_a_runtime_that_ends).await.unwrap();
     timeout(PATIENCE, node.stop()).await.expect("the node stops").unwrap();
     parked.await.unwrap();
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test]
 async fn call_with_several_requests_completes_or_is_unknown() {
-    let (nodes, partitions) = cluster(19_570).await;
+    let (nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.unwrap();
     Producer::new(partitions, "orders", ProducerSettings::default()).send(record(1)).await.unwrap();
     for is_graceful in [true, false] {
-        let client = nodes[0].operator_client().await.unwrap();
+        let client = nodes.node(1).operator_client().await.unwrap();
         let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await.unwrap();
         let mut consumer = Consumer::new(Arc::new(manager), "orders", 0, StartAt::Earliest);
         let ends = async { if is_graceful { client.shutdown().await } else { client.close() } };
@@ -216,25 +217,25 @@ async fn call_with_several_requests_completes_or_is_unknown() {
         );
     }
 
-    let operator = async || nodes[0].operator_client().await.unwrap();
+    let operator = async || nodes.node(1).operator_client().await.unwrap();
     let (first, second, newcomer) = (operator().await, operator().await, crate::support::node(4));
     let (token, ()) = tokio::join!(biased; first.create_token(1, HOUR), first.shutdown());
-    let add = second.add_member(newcomer, "127.0.0.1:19574".parse().unwrap(), false);
+    let add = second.add_member(newcomer, free_address().to_string().parse().unwrap(), false);
     let (members, ()) = tokio::join!(biased; add, second.shutdown());
     assert_eq!(operator().await.tokens().await.unwrap()[0].id, token.unwrap().id());
     assert_eq!(members.unwrap().members.len(), 4);
 
-    let (client, other) = (operator().await, nodes[1].client());
+    let (client, other) = (operator().await, nodes.client(2));
     let (own, others) = (client.lease(HOUR).await.unwrap(), other.lease(HOUR).await.unwrap());
     let (guard, _stays) = tokio::try_join!(own.barrier("round", 2), others.barrier("round", 2)).unwrap();
     let (left, ()) = tokio::join!(biased; guard.leave(), client.shutdown());
     assert!(matches!(left, Err(ClientError::Unknown(_))), "{left:?}");
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[tokio::test]
 async fn shutdown_completes_the_positions_of_many_partitions() {
-    let (nodes, partitions) = cluster(19_590).await;
+    let (nodes, partitions) = cluster().await;
     let count = u32::try_from(OPERATIONS_MAX).unwrap() + 2;
     let topic = partitions.create_topic(NewTopic::new("orders", count)).await.unwrap();
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
@@ -243,7 +244,7 @@ async fn shutdown_completes_the_positions_of_many_partitions() {
     let (all, stored): (Vec<_>, _) =
         ((0..count).map(start).collect(), GroupPositions::new(partitions.clone(), "billing", "orders"));
     for (stores, expected) in [(true, all.len()), (false, 0)] {
-        let client = nodes[0].operator_client().await.unwrap();
+        let client = nodes.node(1).operator_client().await.unwrap();
         let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await.unwrap();
         let group = GroupPositions::new(Arc::new(manager), "billing", "orders");
         let call = async { if stores { group.store(&all).await } else { group.delete().await.map(drop) } };
@@ -257,7 +258,7 @@ async fn shutdown_completes_the_positions_of_many_partitions() {
     let mut member = GroupConsumer::join(partitions, "billing", "orders", settings).await.unwrap();
     producer.send_to(0, record(2)).await.unwrap();
     assert_eq!(member.next().await.unwrap().records[0].offset, Offset::new(0));
-    shut_down(nodes).await;
+    nodes.shutdown().await.expect("they stop");
 }
 
 /// Repeats a call whose timeout is too short for a busy machine.
@@ -272,8 +273,8 @@ async fn insist<T>(call: impl AsyncFn() -> Result<T, ClientError>) -> T {
 
 #[tokio::test]
 async fn release_is_retried_after_the_timeout_of_its_client() {
-    let (mut nodes, _) = cluster(19_580).await;
-    let operator = nodes[0].operator_client().await.unwrap();
+    let (mut nodes, _) = cluster().await;
+    let operator = nodes.node(1).operator_client().await.unwrap();
     operator.transfer_leadership(Some(crate::support::node(3))).await.unwrap();
     let hasty = operator.with_timeout(Duration::from_millis(100));
     let (stays, ends) =
@@ -282,19 +283,19 @@ async fn release_is_retried_after_the_timeout_of_its_client() {
     let held = Transaction::new().then(Operation::hold("ephemeral", ""));
     insist(async || ends.session().transact(&held).await).await;
     // The election takes longer than the timeout.
-    drop(nodes.pop());
+    drop(nodes.take(3));
     yield_now().await;
     drop((guard, ends));
     operator.shutdown().await;
-    assert_eq!(nodes[0].client().lock_places("dropped").await.unwrap(), []);
-    assert_eq!(nodes[0].client().get("ephemeral").await.unwrap(), None);
-    shut_down(nodes).await;
+    assert_eq!(nodes.client(1).lock_places("dropped").await.unwrap(), []);
+    assert_eq!(nodes.client(1).get("ephemeral").await.unwrap(), None);
+    nodes.shutdown().await.expect("they stop");
 }
 
 #[test]
 fn stop_closes_the_client_after_the_runtime_of_its_node_has_ended() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let node = runtime().block_on(start_raft_nodes(1)).remove(0);
+    let node = runtime().block_on(start(builder(1))).take(1);
     runtime().block_on(async {
         node.stop().await.unwrap_err();
         assert_closed(node.client().put("key", ""), ClientError::Closed).await;

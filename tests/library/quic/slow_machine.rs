@@ -5,14 +5,14 @@ use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::quic::{RaftConfig, RaftNode};
 use rivven_cluster::state_machine::Context;
+use rivven_cluster::testing::{TestCluster, TestClusterBuilder};
 use rivven_cluster::{ClientError, Replicated, Typed};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::quic::harness::{PATIENCE, free_addresses};
+use crate::quic::harness::builder;
 
 /// The gates that are open. A call of the state machine blocks at a gate until the test opens it.
 static OPEN: (Mutex<Vec<u8>>, Condvar) = (Mutex::new(Vec::new()), Condvar::new());
@@ -68,43 +68,23 @@ impl<const IS_FIXED: bool> Replicated for Count<IS_FIXED> {
     }
 }
 
-fn configs(folder: Option<&tempfile::TempDir>) -> Vec<RaftConfig> {
-    let addresses = free_addresses(3).into_iter().map(|(id, address)| (id, address.to_string())).collect();
-    let first = RaftConfig { addresses, election_timeout_ms: 1000..2000, ..RaftConfig::default() };
-    let config = |node_id| RaftConfig {
-        node_id,
-        peers: (1..=3).filter(|peer| *peer != node_id).collect(),
-        data_dir: folder.map(|folder| folder.path().join(format!("node-{node_id}"))),
-        ..first.clone()
-    };
-    (1..=3).map(config).collect()
+fn three_nodes() -> TestClusterBuilder {
+    builder(3)
+        .configure(|config| config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2))
 }
 
-async fn start<const IS_FIXED: bool>(configs: &[RaftConfig]) -> Vec<RaftNode> {
-    let mut nodes = Vec::new();
-    for config in configs {
-        let node = RaftNode::with_state_machine(config.clone(), Typed::new(Count::<IS_FIXED>(0)));
-        nodes.push(node.await.expect("a free port"));
-    }
-    nodes
-}
-
-async fn formed() -> Vec<RaftNode> {
-    let nodes = start::<true>(&configs(None)).await;
-    for node in &nodes {
-        timeout(PATIENCE, node.wait_ready()).await.expect("a leader").expect("it runs");
-    }
-    nodes
+async fn formed() -> TestCluster {
+    three_nodes().start(|_| Typed::new(Count::<true>(0))).await.expect("it starts")
 }
 
 #[tokio::test]
 async fn a_command_that_blocks_causes_no_election() {
     let nodes = formed().await;
-    let term = async || nodes[0].status().await.unwrap().raft.unwrap().term;
-    let (before, count) = (term().await, nodes[0].client().typed::<Count>());
+    let term = async || nodes.node(1).status().await.unwrap().raft.unwrap().term;
+    let (before, count) = (term().await, nodes.client(1).typed::<Count>());
     let (answer, ()) = tokio::join!(count.apply(&Command::AddAfter(1)), async {
         // The node answers while its state machine has been blocked for longer than the longest election timeout.
-        while nodes[0].health().await.unwrap().apply_lag <= Duration::from_secs(2) {}
+        while nodes.node(1).health().await.unwrap().apply_lag <= Duration::from_secs(2) {}
         open(1);
     });
     assert_eq!((answer, term().await), (Ok(1), before));
@@ -113,7 +93,7 @@ async fn a_command_that_blocks_causes_no_election() {
 #[tokio::test]
 async fn a_long_query_delays_only_its_caller() {
     let nodes = formed().await;
-    let count = nodes[0].client().typed::<Count>();
+    let count = nodes.client(1).typed::<Count>();
     let (long, ()) = tokio::join!(count.query(&Some(2)), async {
         // This query is answered after the first one has begun.
         assert_eq!(count.query(&None).await, Ok(0));
@@ -126,21 +106,21 @@ async fn a_long_query_delays_only_its_caller() {
 #[tokio::test]
 async fn a_local_query_sees_the_write_before_it_on_every_node() {
     let nodes = formed().await;
-    for (round, node) in (1..=150).zip(nodes.iter().cycle()) {
-        let count = node.client().typed::<Count>();
+    for (round, id) in (1..=150).zip((1..=3).cycle()) {
+        let count = nodes.client(id).typed::<Count>();
         let (index, _) = count.apply_indexed(&Command::Add).await.unwrap();
         assert_eq!(count.query_local(index, &None).await, Ok(round));
     }
-    let never = nodes[0].client().wait_applied(LogIndex::new(1_000_000));
+    let never = nodes.client(1).wait_applied(LogIndex::new(1_000_000));
     assert!(timeout(Duration::from_millis(200), never).await.is_err());
 }
 
 #[tokio::test]
 async fn a_graceful_shutdown_leaves_no_write_with_an_unknown_outcome() {
     let mut nodes = formed().await;
-    let leader = nodes[0].status().await.unwrap().raft.unwrap().leader.unwrap().value();
+    let leader = nodes.node(1).status().await.unwrap().raft.unwrap().leader.unwrap().value();
     let mut writers = JoinSet::new();
-    for client in nodes.iter().cycle().take(30).map(|node| node.client().clone()) {
+    for client in (1..=3).cycle().take(30).map(|id| nodes.client(id).clone()) {
         writers.spawn(async move {
             for done in 0..100 {
                 match client.typed::<Count>().apply(&Command::Add).await {
@@ -152,24 +132,21 @@ async fn a_graceful_shutdown_leaves_no_write_with_an_unknown_outcome() {
             100
         });
     }
-    let leader = nodes.remove(usize::try_from(leader).unwrap() - 1);
-    while leader.client().typed::<Count>().query(&None).await.unwrap() < 100 {}
-    leader.shutdown().await.unwrap();
+    while nodes.client(leader).typed::<Count>().query(&None).await.unwrap() < 100 {}
+    nodes.stop(leader).await.unwrap();
     let done: u64 = writers.join_all().await.into_iter().sum();
-    assert_eq!(nodes[0].client().typed::<Count>().query(&None).await, Ok(done));
+    assert_eq!(nodes.client(leader % 3 + 1).typed::<Count>().query(&None).await, Ok(done));
 }
 
 /// The procedure of the guide.
 #[tokio::test]
 async fn a_cluster_recovers_from_a_poison_command_with_a_corrected_binary() {
-    let folder = tempfile::tempdir().unwrap();
-    let configs = configs(Some(&folder));
-    let mut nodes = start::<false>(&configs).await;
-    let client = nodes[0].client().clone();
+    let mut nodes = three_nodes().start(|_| Typed::new(Count::<false>(0))).await.unwrap();
+    let client = nodes.client(1).clone();
     assert_eq!(client.typed::<Count>().apply(&Command::Add).await, Ok(1));
     let poison = tokio::spawn(async move { client.typed::<Count>().apply(&Command::Divide(0)).await });
     let mut halted = 0;
-    for node in &mut nodes {
+    for node in (1..=3).map(|id| nodes.node(id)) {
         // The last node may never learn that the command is committed.
         if let Ok(Err(error)) = timeout(Duration::from_secs(5), node.stopped()).await {
             let text = error.to_string();
@@ -183,9 +160,12 @@ async fn a_cluster_recovers_from_a_poison_command_with_a_corrected_binary() {
     }
     assert!(halted >= 2);
     poison.abort();
-    for node in nodes {
-        let _ = node.shutdown().await;
+    for id in 1..=3 {
+        nodes.crash(id).await.unwrap();
     }
-    let nodes = start::<true>(&configs).await;
-    assert_eq!(nodes[0].client().typed::<Count>().apply(&Command::Add).await, Ok(2));
+    nodes.deploy(|_| Typed::new(Count::<true>(0)));
+    for id in 1..=3 {
+        nodes.restart(id).await.unwrap();
+    }
+    assert_eq!(nodes.client(1).typed::<Count>().apply(&Command::Add).await, Ok(2));
 }

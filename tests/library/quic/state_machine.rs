@@ -5,12 +5,12 @@ use std::time::Duration;
 use rivven_cluster::client::ClientError;
 use rivven_cluster::kv::WithMap;
 use rivven_cluster::node::Rejection;
-use rivven_cluster::quic::{RaftConfig, RaftNode};
+use rivven_cluster::quic::RaftNode;
 use rivven_cluster::state_machine::{Context, Rules, StateMachine};
 use rivven_cluster::typed::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
-use crate::quic::harness::free_addresses;
+use crate::quic::harness::builder;
 
 /// A sum. Its second version can be reset.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -52,15 +52,13 @@ impl Replicated for Sum {
     }
 }
 
-async fn start<S: StateMachine + Send + 'static>(machine: S) -> RaftNode {
-    let addresses = free_addresses(1).into_iter().map(|(id, address)| (id, address.to_string())).collect();
-    let config = RaftConfig { node_id: 1, addresses, ..RaftConfig::default() };
-    RaftNode::with_state_machine(config, machine).await.expect("a free port")
+async fn start<S: StateMachine + Send + 'static>(machine: fn() -> S) -> RaftNode {
+    builder(1).start(move |_| machine()).await.expect("it starts").take(1)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn typed_commands_and_locks_work_in_one_cluster() {
-    let node = start(WithMap::new(Typed::new(Sum::default()))).await;
+    let node = start(|| WithMap::new(Typed::new(Sum::default()))).await;
     let client = node.client();
     assert_eq!(client.typed::<Sum>().apply(&Command::Add(5)).await, Ok(5));
     let session = client.open_session(Duration::from_secs(30)).await.unwrap();
@@ -82,7 +80,7 @@ async fn typed_commands_and_locks_work_in_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_without_the_key_value_store_rejects_its_commands_without_effect() {
-    let node = start(Typed::new(Sum::default())).await;
+    let node = start(|| Typed::new(Sum::default())).await;
     let client = node.client();
     client.typed::<Sum>().apply(&Command::Add(5)).await.unwrap();
     assert_eq!(client.put("key", "value").await, Err(ClientError::NoMap));
@@ -138,8 +136,7 @@ impl Replicated for List {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_that_panics_fails_alone_and_is_not_retried() {
-    let node = start(Typed::new(List::default())).await;
-    node.wait_ready().await.unwrap();
+    let node = start(|| Typed::new(List::default())).await;
     let list = node.client().typed::<List>();
     let is_rejected = |result: Result<Option<u64>, ClientError>| matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(text))) if text.contains("out of bounds"));
     let before = node.status().await.unwrap().stats.rejected;
@@ -158,7 +155,7 @@ async fn a_query_that_panics_fails_alone_and_is_not_retried() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requested_snapshot_fails_if_the_state_cannot_be_decoded() {
-    let node = start(Typed::new(List::default())).await;
+    let node = start(|| Typed::new(List::default())).await;
     node.client().typed::<List>().apply(&7).await.unwrap();
     let address = node.status().await.unwrap().address;
     assert!(matches!(node.client().snapshot(&address).await, Err(ClientError::StateUnreadable(_))));

@@ -8,25 +8,30 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Caller, Request};
+use rivven_cluster::node::{Caller, Gossip, Request};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::quic::{
-    Authority, Client, ConnectionLimits, Credentials, Identity, RenewalError, RunningNode,
+    Authority, Client, ConnectionLimits, Credentials, DATAGRAM_MAX, Identity, NodeBuilder, RenewalError,
 };
 use rivven_cluster::session::Proposal;
+use rivven_cluster::swim::Timing;
+use rivven_cluster::testing::TestCluster;
 use rivven_cluster::wire::Frame;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{Nodes, PATIENCE, authority, is_leader, issue, status, until};
+use crate::ports::free_address;
+use crate::quic::harness::{
+    PATIENCE, authority, builder, client_of, external, is_leader, issue, prepare, socket_address, status,
+    until,
+};
 use crate::quic::stranger::{Stranger, issue_expired};
 use crate::support::node;
 
-/// A cluster of one node, the authority for its clients' certificates, and its metrics.
+/// A cluster of one node that gossips, and its metrics.
 struct Cluster {
-    nodes: Nodes,
-    authority: Authority,
-    running: RunningNode,
+    nodes: TestCluster,
+    gossip_address: SocketAddr,
     client: Client,
     counts: PrometheusHandle,
     _recorder: metrics::LocalRecorderGuard<'static>,
@@ -36,23 +41,32 @@ impl Cluster {
     async fn start(limits: ConnectionLimits) -> Cluster {
         let recorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
         let (counts, guard) = (recorder.handle(), metrics::set_default_local_recorder(recorder));
-        let (mut nodes, authority) = (Nodes::new(1), authority());
-        nodes.limits = limits;
-        nodes.gossip = true;
-        let running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
-        until(&running, "a leader", is_leader).await;
-        let client = nodes.client(&issue(&authority, "test", Caller::Client));
-        let cluster = Cluster { nodes, authority, running, client, counts, _recorder: guard };
+        let (mut nodes, gossip_address) = (prepare(builder(1)), free_address());
+        let gossip = Gossip {
+            cluster: "test".parse().expect("a sound name"),
+            address: gossip_address,
+            seeds: Default::default(),
+            zone: 0,
+            timing: Timing::LAN,
+            datagram_max: DATAGRAM_MAX,
+        };
+        let adjust = |node: &mut NodeBuilder| {
+            node.limits = limits;
+            node.config.gossip = Some(gossip);
+        };
+        nodes.launch(1, adjust).await.expect("a node");
+        until(nodes.node(1), is_leader).await;
+        let cluster = Cluster { client: external(&nodes), nodes, gossip_address, counts, _recorder: guard };
         cluster.goes_on().await;
         cluster
     }
 
     fn address(&self) -> SocketAddr {
-        self.nodes.address(1)
+        socket_address(&self.nodes, 1)
     }
 
     fn stranger(&self, caller: Caller) -> Stranger {
-        Stranger::of(&self.authority, "test", caller)
+        Stranger::of(self.nodes.authority(), "test", caller)
     }
 
     /// Returns the counter with this name, and with this label `reason` unless it is empty.
@@ -112,7 +126,7 @@ impl Cluster {
 #[tokio::test]
 async fn unauthenticated_peers_are_rejected_and_counted_by_reason() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let (address, ours) = (cluster.address(), &cluster.authority);
+    let (address, ours) = (cluster.address(), cluster.nodes.authority());
     // This client trusts our authority, but its certificate is from another one.
     let folder = tempfile::tempdir().expect("a folder");
     let identity = issue(ours, "test", Caller::Client).identity().clone();
@@ -278,10 +292,11 @@ async fn a_long_poll_does_not_block_other_requests_of_its_client() {
     let cluster = Cluster::start(limits).await;
     // Any command to the metadata ends the poll, and a new cluster proposes some until it has the highest feature level.
     // The write after the raise is applied after the last of them.
-    let operator = cluster.nodes.client(&issue(&cluster.authority, "test", Caller::Operator));
+    let operator =
+        client_of(&cluster.nodes, [1], &issue(cluster.nodes.authority(), "test", Caller::Operator));
     operator.raise_feature_level_to(FEATURE_LEVEL).await.expect("the only node supports it");
     cluster.goes_on().await;
-    let (address, after) = (cluster.nodes.addresses[&1].clone(), LogIndex::new(u64::MAX));
+    let (address, after) = (cluster.nodes.address(1), LogIndex::new(u64::MAX));
     tokio::select! {
         biased;
         news = cluster.client.request(&address, Request::FollowMetadata { after }) => {
@@ -410,7 +425,7 @@ async fn proxy(to: SocketAddr, packets_back: usize) -> SocketAddr {
 #[tokio::test]
 async fn address_with_repeated_handshake_failures_is_blocked_temporarily() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let nobody = Stranger::without_certificate(&cluster.authority);
+    let nobody = Stranger::without_certificate(cluster.nodes.authority());
     let refused = async {
         while cluster.turned_away("again") == 0 {
             nobody.knock(cluster.address()).await;
@@ -435,7 +450,7 @@ async fn address_with_repeated_handshake_failures_is_blocked_temporarily() {
 #[tokio::test]
 async fn a_flood_of_datagrams_is_bounded_and_counted() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let address = cluster.nodes.gossip_address(1);
+    let address = cluster.gossip_address;
     let garbage = UdpSocket::bind("127.0.0.1:0").expect("a port");
     let member = cluster.stranger(Caller::Node(node(9))).speaking(b"rivven-swim/1");
     let connection = member.connect(address).await.expect("a handshake");
@@ -460,7 +475,7 @@ async fn a_flood_of_datagrams_is_bounded_and_counted() {
     timeout(PATIENCE, wait)
         .await
         .unwrap_or_else(|_| panic!("{sent} were sent, and hardly any counted: {}", cluster.counts.render()));
-    let status = status(&cluster.running).await;
+    let status = status(cluster.nodes.node(1)).await;
     assert_eq!(status.gossip.expect("it gossips").total, 1, "nobody has joined by that");
 }
 
@@ -498,13 +513,23 @@ async fn certificates_are_reloaded_without_a_restart() {
     let of_old = cluster.stranger(Caller::Client);
     let before = of_old.connect(cluster.address()).await.expect("a handshake");
     let new = authority();
-    let wrong = cluster.running.renewal.renew(&issue(&new, "test", Caller::Node(node(2)))).unwrap_err();
+    let wrong = cluster
+        .nodes
+        .node(1)
+        .certificate_reloader()
+        .renew(&issue(&new, "test", Caller::Node(node(2))))
+        .unwrap_err();
     assert!(matches!(wrong, RenewalError::OtherIdentity { .. }), "{wrong}");
     cluster.goes_on().await;
 
-    cluster.running.renewal.renew(&issue(&new, "test", Caller::Node(node(1)))).expect("they are sound");
+    cluster
+        .nodes
+        .node(1)
+        .certificate_reloader()
+        .renew(&issue(&new, "test", Caller::Node(node(1))))
+        .expect("they are sound");
     timeout(PATIENCE, of_old.knock(cluster.address())).await.expect("it is refused");
-    let client = cluster.nodes.client(&issue(&new, "test", Caller::Client));
+    let client = client_of(&cluster.nodes, [1], &issue(&new, "test", Caller::Client));
     assert_eq!(client.get("k").await.expect("let in"), Some("v".into()));
     let closed = timeout(PATIENCE, before.closed()).await.expect("its CA is no longer trusted");
     assert!(closed.to_string().contains("access has ended"), "{closed}");
@@ -515,15 +540,15 @@ async fn certificates_are_reloaded_without_a_restart() {
 async fn invalid_credentials_do_not_replace_valid_ones() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let (new, folder) = (authority(), tempfile::tempdir().expect("a folder"));
-    cluster.authority.write(folder.path()).expect("written");
+    cluster.nodes.authority().write(folder.path()).expect("written");
     let identity = Identity { caller: Caller::Node(node(1)), cluster: "test".parse().expect("a sound name") };
     let (certificate, key) = new.issue_files(&identity, folder.path(), "node").expect("issued");
     // The files contain the new certificate, but still the old authority.
     let half = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("each is sound");
-    let refused = cluster.running.renewal.renew(&half).unwrap_err();
+    let refused = cluster.nodes.node(1).certificate_reloader().renew(&half).unwrap_err();
     assert!(matches!(refused, RenewalError::Endpoint(_)), "{refused}");
     assert_eq!(cluster.count("rivven_certificates_renewed_total", ""), 0);
-    let client = cluster.nodes.client(&issue(&cluster.authority, "test", Caller::Client));
+    let client = client_of(&cluster.nodes, [1], &issue(cluster.nodes.authority(), "test", Caller::Client));
     assert_eq!(client.get("k").await.expect("those of before are in use"), Some("v".into()));
 }
 

@@ -4,19 +4,17 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rivven_cluster::client::{Client, ClientConfig, ClientError, LockGuard};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Credentials, Environment};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::testing::Cable;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::lock_holders::counter::Counter;
-use crate::severable::SeverableSocket;
 use crate::support::PATIENCE;
 
 /// Lifetime of the leases. It is the shortest one that a session can have.
@@ -108,11 +106,9 @@ impl Holder {
             }
             return;
         }
-        let is_cut_off = Arc::new(AtomicBool::new(false));
-        let system = environment();
-        let socket = SeverableSocket { socket: system.socket.clone(), is_cut_off: is_cut_off.clone() };
-        let environment = Environment { socket: Arc::new(socket), ..system };
-        std::thread::spawn(move || follow_orders(&is_cut_off));
+        let cable = Cable::default();
+        let environment = cable.attach(environment());
+        std::thread::spawn(move || follow_orders(&cable));
         let client = self.client(&environment);
         let mut choices = environment.entropy.stream("work", 0);
         loop {
@@ -162,9 +158,9 @@ fn access(held: &LockGuard, request: impl FnOnce(u64) -> Option<u64>) -> Option<
 }
 
 /// Reads from the test whether this process is cut off. Ends the process if the test has ended.
-fn follow_orders(is_cut_off: &AtomicBool) {
+fn follow_orders(cable: &Cable) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
-        is_cut_off.store(line == "true", Ordering::Relaxed);
+        cable.set_cut(line == "true");
     }
     std::process::exit(0);
 }

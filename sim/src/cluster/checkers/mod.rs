@@ -123,7 +123,7 @@ pub use self::records::{ClientResponse, Records, ReplicaState, Restored};
 pub use self::resources::Resources;
 pub use self::service::{CallReport, Needs};
 pub use self::session_ids::SessionIds;
-pub use self::state_machine_safety::StateMachineSafety;
+pub use self::state_machine_safety::{Describe, StateMachineSafety};
 pub use self::stored::Stored;
 pub use self::survivor::Survivor;
 pub use self::tally::{Count, Tally};
@@ -257,9 +257,7 @@ impl Checkers {
             ignored.insert(Rule::Records);
         }
         let mut checkers = Checkers::new(shape.founders(), ignored);
-        // The clock of a follower may be fast.
-        checkers.promise =
-            Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
+        checkers.promise = promise_of(shape);
         checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
         checkers.records.retries_within = shape.retries_within();
         checkers.service = Service::of(scenario);
@@ -282,6 +280,22 @@ impl Checkers {
             }
             checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
         }
+        checkers
+    }
+
+    /// Creates the checkers for the nodes of an [application](crate::application) whose commands and records are unknown.
+    ///
+    /// No clock is wrong. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
+    pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
+        let mut checkers = Checkers {
+            commands: StateMachineSafety::without_tickets(),
+            promise: promise_of(shape),
+            votes: Some(Promises::default()),
+            disruption: Disruption::new(shape),
+            cluster_time: Some(ClusterTime::default()),
+            ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
+        };
+        checkers.records.has_equal_values = true;
         checkers
     }
 
@@ -1119,7 +1133,7 @@ impl Checkers {
     }
 
     /// Checks the commands that `node` has applied.
-    pub fn executed(&mut self, app: &impl Application, node: u64, executed: &[Executed]) {
+    pub fn executed(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
         if self.clusters.is_elsewhere(node) {
             return;
         }
@@ -1265,6 +1279,11 @@ impl Checkers {
     pub fn commands(&self) -> &StateMachineSafety {
         &self.commands
     }
+}
+
+/// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
+fn promise_of(shape: &Shape) -> Duration {
+    Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()))
 }
 
 /// Returns the metadata at the commit index.

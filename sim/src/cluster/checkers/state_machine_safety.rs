@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::transactions::{is_answer_of_first_release, is_too_early};
 use super::{Rule, Verdict, broken};
 use crate::cluster::workload::app::{Application, Executed, Ticket};
+use crate::kit::report::brief;
 
 /// Remembers the commands that were applied.
 #[derive(Clone, Default)]
@@ -28,9 +29,39 @@ pub struct StateMachineSafety {
     installed: BTreeMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost: Option<(LogIndex, LogIndex)>,
+    /// Whether no command has a ticket, whatever its first bytes are.
+    is_without_tickets: bool,
+}
+
+/// Puts commands and their results into words, for a violation. By default, their bytes are shown.
+pub trait Describe {
+    /// Describes a command.
+    fn command_text(&self, _command: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// Describes the result of a command.
+    fn answer_text(&self, _command: &[u8], _answer: &[u8]) -> Option<String> {
+        None
+    }
+}
+
+impl<A: Application> Describe for A {
+    fn command_text(&self, command: &[u8]) -> Option<String> {
+        self.describe_command(command)
+    }
+
+    fn answer_text(&self, command: &[u8], answer: &[u8]) -> Option<String> {
+        self.describe_answer(command, answer)
+    }
 }
 
 impl StateMachineSafety {
+    /// Creates the checker for commands that no simulated client has prefixed with a ticket.
+    pub(crate) fn without_tickets() -> StateMachineSafety {
+        StateMachineSafety { is_without_tickets: true, ..StateMachineSafety::default() }
+    }
+
     /// Records that `node` started. Its state machine begins after its snapshot.
     pub fn started(&mut self, node: u64, snapshot: Option<LogIndex>) {
         let start = snapshot.unwrap_or_default();
@@ -71,7 +102,7 @@ impl StateMachineSafety {
     }
 
     /// Checks a command that `node` has applied, and its answer. `app` describes them if something is wrong.
-    pub fn applied(&mut self, app: &impl Application, node: u64, executed: &Executed) -> Verdict {
+    pub fn applied(&mut self, app: &impl Describe, node: u64, executed: &Executed) -> Verdict {
         let Executed { index, command, .. } = executed;
         let index = *index;
         let violation = |what: String| broken(Rule::StateMachineSafety, what);
@@ -94,9 +125,9 @@ impl StateMachineSafety {
         }
         let first = self.executed.entry(index).or_insert_with(|| executed.clone());
         if first != executed && !reject_alike(first, executed) {
-            return violation(difference(app, node, first, executed));
+            return violation(difference(app, node, first, executed, self.is_without_tickets));
         }
-        if Ticket::unwrap(command).is_none() {
+        if self.is_without_tickets || Ticket::unwrap(command).is_none() {
             // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
             return Ok(());
         }
@@ -141,15 +172,22 @@ fn reject_alike(one: &Executed, other: &Executed) -> bool {
 }
 
 /// Describes what `node` executed differently than a node before it.
-fn difference(app: &impl Application, node: u64, first: &Executed, now: &Executed) -> String {
+fn difference(
+    app: &impl Describe,
+    node: u64,
+    first: &Executed,
+    now: &Executed,
+    is_without_tickets: bool,
+) -> String {
     let index = now.index;
     let bare = |executed: &Executed| {
         Ticket::unwrap(&executed.command)
+            .filter(|_| !is_without_tickets)
             .map_or(executed.command.clone(), |(_, bare)| executed.command.slice_ref(bare))
     };
     let command = |executed: &Executed| {
         let bare = bare(executed);
-        app.describe_command(&bare).unwrap_or_else(|| format!("{bare:?}"))
+        app.command_text(&bare).unwrap_or_else(|| brief(&bare))
     };
     if first.command != now.command {
         let (first, now) = (command(first), command(now));
@@ -166,8 +204,8 @@ fn difference(app: &impl Application, node: u64, first: &Executed, now: &Execute
         );
     }
     let answer = |executed: &Executed| {
-        let described = app.describe_answer(&bare(executed), &executed.answer);
-        described.unwrap_or_else(|| format!("{:?}", executed.answer))
+        let described = app.answer_text(&bare(executed), &executed.answer);
+        described.unwrap_or_else(|| brief(&executed.answer))
     };
     let (what, first, now) = (command(now), answer(first), answer(now));
     format!(

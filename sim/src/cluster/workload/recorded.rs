@@ -51,6 +51,8 @@ pub struct Recorded<M> {
     wrong_results: Cell<Option<u64>>,
     /// Whether it behaves like a state machine that does not know its size.
     hides_size: bool,
+    /// Whether simulated clients prefix their commands with tickets.
+    has_tickets: bool,
     marks: Cell<Marks>,
     condition: Cell<Condition>,
     /// Command that is applied in addition to the [`probe`], instead of a wrong result.
@@ -118,6 +120,7 @@ impl<M> Recorded<M> {
             changes: None,
             wrong_results,
             hides_size,
+            has_tickets: true,
             marks,
             condition,
             silent,
@@ -141,6 +144,7 @@ impl<M> Recorded<M> {
             changes: other.changes.clone(),
             wrong_results,
             hides_size: other.hides_size,
+            has_tickets: other.has_tickets,
             marks,
             condition: other.condition.clone(),
             silent: other.silent.clone(),
@@ -150,6 +154,16 @@ impl<M> Recorded<M> {
     /// Sets whether it behaves like a state machine that does not know its size.
     pub(crate) fn hiding_size(self, hides_size: bool) -> Recorded<M> {
         Recorded { hides_size, ..self }
+    }
+
+    /// Passes all commands on unchanged, because they come from an application that knows no tickets.
+    pub(crate) fn without_tickets(self) -> Recorded<M> {
+        Recorded { has_tickets: false, ..self }
+    }
+
+    /// Returns a command as its client has created it.
+    fn bare<'a>(&self, command: &'a [u8]) -> &'a [u8] {
+        Ticket::unwrap(command).filter(|_| self.has_tickets).map_or(command, |(_, bare)| bare)
     }
 
     /// Sets whether it records all changes.
@@ -258,7 +272,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             // Unlike `panic!`, this prints nothing.
             std::panic::resume_unwind(Box::new(INJECTED));
         }
-        let bare = Ticket::unwrap(command).map_or(command, |(_, bare)| bare);
+        let bare = self.bare(command);
         let answer = self.machine.try_apply(context, bare)?;
         self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
         if let Some(executed) = &self.executed {
@@ -323,7 +337,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn grows(&self, command: &[u8]) -> bool {
         self.note_call();
-        self.machine.grows(Ticket::unwrap(command).map_or(command, |(_, bare)| bare))
+        self.machine.grows(self.bare(command))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {

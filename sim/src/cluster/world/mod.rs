@@ -7,6 +7,7 @@
 mod database;
 mod decay;
 mod disk;
+pub(crate) mod hosts;
 pub(crate) mod identities;
 mod listing;
 pub(crate) mod names;

@@ -69,13 +69,18 @@ impl Address {
 
     /// Parses a name that [`Address::name`] has built.
     pub(crate) fn of(name: &PeerName) -> Address {
-        let host = name.host().trim_start_matches("node");
+        Address::parse(name).expect("a name that was made here")
+    }
+
+    /// Parses any name. Returns `None` if it is not that of a simulated host.
+    pub(crate) fn parse(name: &PeerName) -> Option<Address> {
+        let host = name.host().strip_prefix("node")?;
         let (node, spelling) = match host.split_once('.') {
             Some((node, "second")) => (node, NameVariant::Second),
             Some((node, _)) => (node, NameVariant::Moved),
             None => (host, NameVariant::First),
         };
-        Address { node: node.parse().expect("a name that was made here"), spelling }
+        Some(Address { node: node.parse().ok()?, spelling })
     }
 }
 

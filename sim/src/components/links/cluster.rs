@@ -2,15 +2,17 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rivven_cluster::client::PartitionSettings;
 use rivven_cluster::driver::Clock;
 use rivven_cluster::id::{NodeId, PeerName, Term};
 use rivven_cluster::node::{Caller, Config, Partitioning};
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, TopicSpec};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::{self, WallSeconds};
@@ -64,8 +66,8 @@ impl Clock for PausedClock {
 struct Literal;
 
 impl Resolver for Literal {
-    fn resolve(&self, name: &PeerName) -> BoxFuture<std::io::Result<Vec<SocketAddr>>> {
-        let address = name.to_string().parse().map_err(std::io::Error::other);
+    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+        let address = name.to_string().parse().map_err(io::Error::other);
         Box::pin(async { Ok(vec![address?]) })
     }
 }
@@ -133,8 +135,19 @@ impl Cluster {
             PathBuf::new(),
             credentials(Caller::Node(id(host)), 0),
         );
-        let spawn = |driver| tokio::spawn(driver);
-        let node = RaftNode::start_simulated(builder, parts, own_client, spawn, KeyValue::default(), ());
+        // The node has only its own client.
+        let own_client = Mutex::new(Some(own_client));
+        let sockets = move |_| lock(&own_client).take().ok_or(io::ErrorKind::AddrInUse.into());
+        let operator = credentials(Caller::Operator, 0);
+        let node = RaftNode::start_simulated(
+            builder,
+            parts,
+            sockets,
+            operator,
+            tokio::spawn,
+            KeyValue::default(),
+            (),
+        );
         self.nodes.insert(host, node.expect("a node starts"));
     }
 

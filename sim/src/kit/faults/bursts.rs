@@ -156,7 +156,7 @@ impl Plan {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]
-    fn draw(&self, stream: &mut Stream, kind: FaultKind, node: u64) -> Fault {
+    pub(crate) fn draw(&self, stream: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let nodes = self.nodes;
         let other = if nodes > 1 { (node + stream.between(1, nodes) - 1) % nodes + 1 } else { node };
         match kind {
@@ -231,7 +231,7 @@ pub(crate) fn minority(founders: u64, taken: usize) -> usize {
 /// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
 ///
 /// Faults of the same kind may overlap if they hit different nodes.
-fn collide(one: &Window, other: &Window) -> bool {
+pub(crate) fn collide(one: &Window, other: &Window) -> bool {
     let overlap = one.ends + 300 >= other.begins && other.ends + 300 >= one.begins;
     let same_kind = one.fault.kind() == other.fault.kind();
     let same_node = one.fault.target().is_some() && one.fault.target() == other.fault.target();

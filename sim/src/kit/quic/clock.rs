@@ -1,5 +1,6 @@
-//! The clocks of a simulated host: turmoil's time, and a wall clock that starts at the same date in every run.
+//! The clocks of a simulated host: the simulated time, and a wall clock that starts at the same date in every run.
 
+use core::cell::Cell;
 use core::time::Duration;
 use std::time::UNIX_EPOCH;
 
@@ -9,10 +10,20 @@ use rivven_cluster::time::WALL_ORIGIN_UNIX;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
+thread_local! {
+    /// Simulated time in nanoseconds, if another scheduler than turmoil runs on this thread.
+    static TIME: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Sets the simulated time of this thread, in nanoseconds. turmoil's time no longer counts on it.
+#[cfg(feature = "cluster")]
+pub(crate) fn set_sim_nanos(now: u64) {
+    TIME.set(Some(now));
+}
+
 /// Returns the simulated time since the start of the run, in nanoseconds. It is 0 outside of a simulation.
 pub(crate) fn sim_nanos() -> u64 {
-    let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-    saturating_u64(elapsed.as_nanos())
+    TIME.get().unwrap_or_else(|| saturating_u64(turmoil::sim_elapsed().unwrap_or_default().as_nanos()))
 }
 
 /// Time on the wall clock when a run begins, in seconds after [`WALL_ORIGIN_UNIX`].

@@ -44,6 +44,8 @@ struct SocketTable {
     bound: BTreeSet<SocketAddr>,
     mailboxes: BTreeMap<SocketAddr, Mailbox>,
     sent: u64,
+    /// Whether a process is being dropped. quinn then refuses pending connections, which a crashed process must not do.
+    is_muted: bool,
 }
 
 /// Datagrams in flight to one socket, ordered by the time when they are due. Those of the same time keep their order.
@@ -68,6 +70,16 @@ impl Datagrams {
         lock(&self.post).hosts.insert(address, host);
     }
 
+    /// Drops the process of the host at `address` without letting it send, and frees all ports of that host.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn end_process(&self, address: IpAddr, drop_process: impl FnOnce()) {
+        lock(&self.post).is_muted = true;
+        drop_process();
+        let mut post = lock(&self.post);
+        post.is_muted = false;
+        post.bound.retain(|bound| bound.ip() != address);
+    }
+
     /// Decides whether and when a datagram arrives, and adds it to the trace.
     ///
     /// Calls `carry` for each copy that arrives, with its delay in microseconds.
@@ -80,6 +92,9 @@ impl Datagrams {
     ) {
         let (source, destination) = {
             let post = lock(&self.post);
+            if post.is_muted {
+                return;
+            }
             let host = |address: SocketAddr| post.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
             (host(from), host(to))
         };

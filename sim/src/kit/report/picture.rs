@@ -18,11 +18,17 @@ use crate::kit::record::Record;
 /// A picture that a world draws and its caller reads.
 pub type SharedPicture = Arc<Mutex<Picture>>;
 
-/// Row of the picture. It shows the events of one node, one client, or the environment.
+/// Row of the picture. It shows the events of one node, one program, or the environment.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Lane {
     /// A node.
     Node(u64),
+    /// The application on a host, around its node.
+    Application(u64),
+    /// An external system that applications call.
+    Resource(&'static str),
+    /// The test that controls the hosts of an application.
+    Test,
     /// A client.
     Client(u64),
     /// All clients, if they share a lane.
@@ -36,6 +42,9 @@ impl fmt::Display for Lane {
         match self {
             Lane::Node(number) => f.pad(&format!("node {number}")),
             Lane::Client(number) => f.pad(&format!("client {number}")),
+            Lane::Application(number) => f.pad(&format!("app {number}")),
+            Lane::Resource(name) => f.pad(name),
+            Lane::Test => f.pad("test"),
             Lane::Clients => f.pad("clients"),
             Lane::World => f.pad("faults"),
         }

@@ -178,21 +178,18 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 /// use std::sync::Arc;
 ///
 /// use rivven_cluster::client::{NewTopic, PartitionSettings, ProducerSettings, StartAt};
-/// use rivven_cluster::proto::node::Partitioning;
 /// use rivven_cluster::proto::partition::records::Record;
-/// use rivven_cluster::{Consumer, PartitionManager, Producer, RaftConfig, RaftNode};
+/// use rivven_cluster::testing::TestCluster;
+/// use rivven_cluster::{Consumer, KeyValue, PartitionManager, Producer};
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let partitioning = Some(Partitioning::default());
-///     let node =
-///         RaftNode::new(RaftConfig { node_id: 7, partitioning, ..RaftConfig::default() })
-///             .await?;
+///     let cluster = TestCluster::start(1, KeyValue::default).await?;
 ///
 ///     let settings =
 ///         PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
 ///     let partitions =
-///         Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
+///         Arc::new(PartitionManager::open(cluster.client(1).clone(), settings).await?);
 ///     partitions.wait_for_nodes(1).await;
 ///     partitions.create_topic(NewTopic::new("orders", 8)).await?;
 ///
@@ -208,7 +205,7 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 ///         StartAt::Earliest,
 ///     );
 ///     assert_eq!(consumer.next().await?[0].record.value, "a bicycle");
-///     Ok(node.shutdown().await?)
+///     Ok(cluster.shutdown().await?)
 /// }
 /// ```
 #[doc(alias("AdminClient", "TopicManager"))]

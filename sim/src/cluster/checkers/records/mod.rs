@@ -45,6 +45,8 @@ const PROVES_AFTER: u64 = 90;
 /// The records of all partitions, as the checker knows them.
 #[derive(Clone, Default)]
 pub struct Records {
+    /// Whether producers may send the same value twice. Only the stamp of a batch then shows that it is a duplicate.
+    pub(super) has_equal_values: bool,
     /// Time in which a producer may repeat a batch.
     pub(super) retries_within: Duration,
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
@@ -524,7 +526,9 @@ impl Records {
                         }
                         committed.add(id, batch.first, place, epoch)?;
                         let written = self.written.get(&(id, batch.first, batch.epoch));
-                        committed.add_values(id, batch.first, place.count, written)?;
+                        if !self.has_equal_values {
+                            committed.add_values(id, batch.first, place.count, written)?;
+                        }
                     }
                     None => {
                         return violation(format!(

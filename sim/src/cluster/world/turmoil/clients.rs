@@ -11,8 +11,6 @@ use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinErro
 use rivven_cluster::rng::Seed;
 use tokio::task::JoinSet;
 
-use super::net::NetworkState;
-use super::pause::Turnstile;
 use super::renewal::Renewals;
 use super::shared::{Enrolled, Shared};
 use super::worker::Worker;
@@ -20,6 +18,9 @@ use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::programs::Programs;
 use crate::cluster::workload::stage::{Actor, WorkloadEnvironment};
+use crate::cluster::world::hosts::net::NetworkState;
+use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::identities::{Holder, cluster};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
@@ -64,13 +65,13 @@ impl WorkloadEnvironment for ClientHost {
 
 /// Returns the actor of the application in the process of a node. It uses only the client of that node.
 pub(super) fn embedded_actor<A>(shared: &Shared<A>, node: u64, seed: Seed) -> Actor {
-    let mut actor = shared.stage.actor(&site(shared, Vec::new()), seed);
+    let mut actor = shared.stage.actor(&client_host(shared, Vec::new()), seed);
     actor.node = Some(node);
     actor
 }
 
-fn site<A>(shared: &Shared<A>, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
-    let (wires, renewals, enrolled) = (shared.wires.clone(), shared.renewals, shared.enrolled.clone());
+fn client_host<A>(shared: &Shared<A>, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
+    let (wires, renewals, enrolled) = (shared.site.wires.clone(), shared.renewals, shared.enrolled.clone());
     Arc::new(ClientHost { wires, renewals, addresses, enrolled })
 }
 
@@ -80,24 +81,24 @@ where
     A: Application + Send + 'static,
     A::Memory: Send,
 {
-    let Shared { seed, shape, app, stage, history, trace, .. } = shared.clone();
+    let Shared { site: Site { seed, shape, trace, .. }, app, stage, history, .. } = shared.clone();
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved = Names { have_moved: true, ..Names::default() };
     let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
     let addresses = all(Names::default()).chain(all(moved).filter(|_| relocates)).collect();
-    let site = site(&shared, addresses);
+    let host = client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
-    tasks.spawn(Programs::of(&scenario, &app, &stage, &site).run());
+    tasks.spawn(Programs::of(&scenario, &app, &stage, &host).run());
     for number in 1..=shape.clients {
         let seed = seed.child("client", number);
-        let hasty = site.client(Caller::Client, Duration::from_millis(shape.patience), seed);
-        let patient = site.client(
+        let hasty = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let patient = host.client(
             Caller::Client,
             Duration::from_millis(shape.calm_patience()),
             seed.child("patient", 0),
         );
         let (app, history, trace, actor) =
-            (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&site, seed));
+            (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&host, seed));
         tasks.spawn(Worker { number, app, hasty, patient, history, trace, actor }.run(seed));
     }
     while let Some(ended) = tasks.join_next().await {

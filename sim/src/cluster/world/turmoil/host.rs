@@ -8,19 +8,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::driver::{Clock, DriverError, StorageError, Watched};
+use rivven_cluster::driver::{Clock, DriverError, Watched};
 use rivven_cluster::formation::LISTENING_TIME;
-use rivven_cluster::node::{Caller, Config, Durable, Halt, StartError};
+use rivven_cluster::node::{Caller, Config, Halt, StartError};
 use rivven_cluster::primitives::lock;
-use rivven_cluster::quic::{LaunchError, NodeBuilder, Parts, RaftNode, RaftNodeError};
+use rivven_cluster::quic::{LaunchError, NodeBuilder, RaftNode, RaftNodeError};
 use tokio::sync::Notify;
 
 use super::clients::embedded_actor;
-use super::clock::sim_nanos;
-use super::disk::SimDisk;
-use super::net::host_name;
-use super::probe::Probe;
-use super::shared::{Hardware, Shared};
+use super::shared::{Installation, Shared, host_name};
+use super::witness::Witness;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::observe::recording::Recording;
@@ -29,13 +26,14 @@ use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Recorded};
 use crate::cluster::workload::embedder::Embedder;
-use crate::cluster::world::identities::{Holder, owner};
-use crate::cluster::world::listing::has_forgotten;
-use crate::kit::faults::{FaultKind, Host};
+use crate::cluster::world::hosts::clock::sim_nanos;
+use crate::cluster::world::hosts::hardware::Hardware;
+use crate::cluster::world::hosts::probe::Probe;
+use crate::cluster::world::hosts::site::PORT;
+use crate::cluster::world::identities::Holder;
+use crate::kit::faults::FaultKind;
 use crate::reachable;
 
-/// Port on which nodes listen.
-const PORT: u16 = 9093;
 /// Time within which a node stops after its owner has dropped it. A pause may delay that.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 
@@ -53,37 +51,37 @@ enum Exit {
 pub(super) async fn run_node<A>(
     shared: Shared<A>,
     host: u64,
-    hardware: Hardware,
+    installation: Installation,
 ) -> Result<(), Box<dyn Error>>
 where
     A: Application + Send + 'static,
     A::Machine: Send,
 {
+    let hardware = &installation.hardware;
     let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_nanos() / 1_000_000);
     tokio::time::sleep(Duration::from_millis(arrives)).await;
-    let mut pauses = shared.seed.stream("supervisor", host);
+    let mut pauses = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
-        let exit = hardware.turnstile.guard(run_process(shared.clone(), host, hardware.clone())).await;
+        let exit = hardware.turnstile.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
         let is_troubled = disk_faults.is_full || disk_faults.is_unreadable || disk_faults.fails_next_sync;
         match exit.unwrap_or_else(|exit| exit) {
-            Exit::ShutDown => reachable!(lock(&shared.marks), LeftGracefully),
+            Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
             Exit::Refused(refusal) if !is_troubled => {
                 let mut roster = lock(&shared.roster);
                 roster.retire(host);
-                lock(&shared.checkers).refuses_to_start(roster.id(host), &refusal);
+                lock(&shared.site.checkers).refuses_to_start(roster.id(host), &refusal);
             }
             Exit::Failed(failure) | Exit::Refused(failure) => {
                 tracing::debug!(host, failure, "the process ended")
             }
         }
         if disk_faults.is_unreadable {
-            lock(&shared.node_faults).count_effect(host, FaultKind::ReadErrors);
+            lock(&shared.site.node_faults).count_effect(host, FaultKind::ReadErrors);
         }
-        let mut random = shared.seed.stream("halt", host * 10_000 + *lock(&hardware.started));
-        lock(&hardware.disk).cut(Cut::Killed, &mut random);
+        hardware.cut(Cut::Killed, shared.site.seed.stream("halt", host * 10_000 + *lock(&hardware.started)));
         tokio::time::sleep(Duration::from_millis(pauses.between(100, 1000))).await;
     }
     core::future::pending().await
@@ -91,9 +89,9 @@ where
 
 /// Returns the configuration with which a node starts at this time.
 fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
-    let (roster, names) = (lock(&shared.roster), *lock(&shared.wires.names));
+    let (roster, names) = (lock(&shared.roster), *lock(&shared.site.wires.names));
     let features = roster.features(host, sim_nanos() / 1_000_000);
-    lock(&shared.checkers).understands(roster.id(host), features);
+    lock(&shared.site.checkers).understands(roster.id(host), features);
     let mut config =
         roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
     // Reconnecting takes longer here than in the pure world.
@@ -104,23 +102,19 @@ fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
 }
 
 /// Runs one process until it ends. Fails if it does not start.
-async fn run_process<A>(shared: Shared<A>, host: u64, hardware: Hardware) -> Result<Exit, Exit>
+async fn run_process<A>(shared: Shared<A>, host: u64, installation: Installation) -> Result<Exit, Exit>
 where
     A: Application + Send + 'static,
     A::Machine: Send,
 {
+    let Installation { hardware, certificate, stop: stop_signal, past } = installation;
+    let id = lock(&shared.roster).id(host);
     *lock(&hardware.started) += 1;
     let started = *lock(&hardware.started);
-    let durable = open_disk(&shared, host, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
-    lock(&shared.counts).1 += u64::from(started > 1);
-    let (seed, config) = (shared.seed.child("node", host * 10_000 + started), config_of(&shared, host));
-    let listen = |port, seed| {
-        let environment = shared.wires.environment(Host(host), port, seed, hardware.turnstile.clone());
-        environment.map_err(|error| Exit::Failed(error.to_string()))
-    };
-    let gossip =
-        config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0))).transpose()?;
-    let (seams, own_client) = (listen(PORT, seed)?, listen(0, seed.child("client", 0))?);
+    let durable =
+        shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
+    lock(&shared.site.counts).1 += u64::from(started > 1);
+    let (seed, config) = (shared.site.seed.child("node", host * 10_000 + started), config_of(&shared, host));
     let recording = shared.recordings.is_some().then(|| {
         let (config, durable, started) = (config.clone(), durable.clone(), hardware.clock.now());
         Recording {
@@ -128,45 +122,42 @@ where
             seed: seed.child("node", 0),
             durable,
             started,
-            is_offloaded: shared.shape.offloads,
+            is_offloaded: shared.site.shape.offloads,
             steps: Vec::new(),
         }
     });
-    let storage = SimDisk::new(host, &shared, &hardware, seed.stream("disk latency", 0));
-    let parts = Parts { seams, gossip, storage, durable, clock: hardware.clock.clone() };
-    let holder =
-        Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&hardware.certificate) };
+    let parts = shared.site.parts(host, &hardware, &config, durable, seed);
+    let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
+    parts.storage.draw_runtime(&hardware.turnstile);
+    let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
     let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
     let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
     let machine = open_machine(&shared, &hardware, host, release)?;
-    let probe = Probe::new(host, shared.clone(), recording);
+    let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
+    let observers = (probe, Witness { node: id, shared: shared.clone(), recording });
+    let (sockets, operator) =
+        (shared.site.client_sockets(host, &hardware, seed), shared.renewals.credentials(Caller::Operator));
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
-    let node = RaftNode::start_simulated(builder, parts, own_client, spawn, machine, probe);
+    let node = RaftNode::start_simulated(builder, parts, sockets, operator, spawn, machine, observers);
     lock(&hardware.disk).database.settle();
     let node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
-    let priority = shared.shape.priority(lock(&shared.roster).id(host));
+    let priority = shared.site.shape.priority(id);
     if priority > 0 {
         // A node that has halted already says so below.
         node.set_priority(priority).await.ok();
     }
     let (watched, stop) = (node.watched(), Arc::new(Notify::new()));
-    *lock(&hardware.stop) = Arc::downgrade(&stop);
+    *lock(&stop_signal) = Arc::downgrade(&stop);
     let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
-    let embedder = (shared.shape.has_embedder && shared.app.coordinates()).then(|| {
-        Embedder::new(
-            embedded_actor(&shared, host, seed),
-            node.client().clone(),
-            host,
-            Arc::clone(&hardware.past),
-        )
-    });
-    let drops = shared.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
+    let embedder = (shared.site.shape.has_embedder && shared.app.coordinates())
+        .then(|| Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, past));
+    let drops = shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
     let ended = serve(node, embedder, &stop, renewal, drops).await;
-    check_end(&shared.checkers, host, watched).await;
+    check_end(&shared.site.checkers, host, watched).await;
     Ok(match ended {
         Some(ended) => {
             ended.map_or_else(|error| exit_of(&shared, host, &hardware, error), |()| Exit::ShutDown)
@@ -214,7 +205,7 @@ fn open_machine<A: Application>(
 ) -> Result<Recorded<A::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let opened = database.open(&shared.app, release);
-    let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.checkers));
+    let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.site.checkers));
     if opened.is_err() && database.image().is_empty() {
         checkers.database_changed(node);
     }
@@ -224,7 +215,7 @@ fn open_machine<A: Application>(
         checkers.found_database(&shared.app, node, &found);
     }
     let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
-    machine.update(|condition| condition.is_offloaded = shared.shape.offloads);
+    machine.update(|condition| condition.is_offloaded = shared.site.shape.offloads);
     Ok(machine)
 }
 
@@ -245,7 +236,7 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn exit_of<A>(shared: &Shared<A>, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
-    let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.checkers), error.to_string());
+    let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.site.checkers), error.to_string());
     match error {
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
             StartError::Removed => return Exit::Removed,
@@ -264,23 +255,4 @@ fn exit_of<A>(shared: &Shared<A>, host: u64, hardware: &Hardware, error: RaftNod
         _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
     }
     Exit::Failed(text)
-}
-
-/// Opens the disk of a node and passes the durable state to the checkers.
-fn open_disk<A>(shared: &Shared<A>, host: u64, hardware: &Hardware) -> Result<Durable, StorageError> {
-    let (mut disk, node) = (lock(&hardware.disk), lock(&shared.roster).id(host));
-    let was_aiming = disk.disk_faults().misdirects_by.is_some();
-    let opened = disk.open(&owner(node));
-    if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-        lock(&shared.node_faults).count_effect(host, FaultKind::Misdirection);
-        lock(&shared.checkers).suspect(node);
-    }
-    let durable = opened?;
-    if has_forgotten(&durable) {
-        lock(&shared.checkers).starts_after_quarantine(node);
-        reachable!(lock(&shared.marks), StoreSetAside);
-    } else {
-        lock(&shared.checkers).started(node, &durable);
-    }
-    Ok(durable)
 }

@@ -5,19 +5,14 @@
 //! between the sans-IO protocols and the network.
 
 mod clients;
-mod clock;
-mod disk;
 mod host;
-mod net;
 mod operations;
 mod orders;
-mod pause;
 mod phases;
-mod plan;
-mod probe;
 mod renewal;
 mod run;
 mod shared;
+mod witness;
 mod worker;
 
 pub use self::run::{run, run_with_tick};

@@ -5,13 +5,13 @@ use rivven_cluster::primitives::{lock, saturating_u32, to_usize};
 use rivven_cluster::time::WallSeconds;
 use turmoil::Sim;
 
-use super::clock::WALL;
 use super::run::Run;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::workload::app::Application;
+use crate::cluster::world::hosts::clock::WALL;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 
@@ -31,14 +31,14 @@ where
         if !is_late || core::mem::replace(&mut self.operation.has_checked, true) {
             return;
         }
-        if lock(&self.shared.checkers).is_formed() {
+        if lock(&self.shared.site.checkers).is_formed() {
             return;
         }
         for node in 1..=self.scenario.shape.founders() {
-            if lock(&self.shared.checkers).has_set_aside(node) {
+            if lock(&self.shared.site.checkers).has_set_aside(node) {
                 self.crash(sim, node, Cut::Killed);
                 lock(&self.hardware(node).disk).empty();
-                lock(&self.shared.checkers).disk_emptied(node);
+                lock(&self.shared.site.checkers).disk_emptied(node);
                 self.return_soon(node);
             }
         }
@@ -47,11 +47,11 @@ where
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, place: usize, fault: &Fault) {
         match fault {
-            Fault::Recovery { node } if lock(&self.shared.checkers).is_member(*node) => {
+            Fault::Recovery { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.operation.has_begun = true;
                 self.lose_all_but(sim, *node);
             }
-            Fault::Restore { node } if lock(&self.shared.checkers).is_member(*node) => {
+            Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
                 let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
                 match copy {
@@ -64,7 +64,7 @@ where
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
                 self.operation.founder = Some(place);
             }
-            Fault::TwoNames => lock(&self.shared.wires.names).are_two = true,
+            Fault::TwoNames => lock(&self.shared.site.wires.names).are_two = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.crash(sim, node, Cut::Killed);
@@ -80,7 +80,7 @@ where
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
-                    return lock(&self.shared.checkers).forgive(Exemption::SurvivorLacksState);
+                    return lock(&self.shared.site.checkers).forgive(Exemption::SurvivorLacksState);
                 }
                 let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
                 self.continue_alone(*node, window, held);
@@ -99,12 +99,12 @@ where
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.operation.founder = None;
-                lock(&self.shared.checkers).founder_was_reachable(*node);
+                lock(&self.shared.site.checkers).founder_was_reachable(*node);
             }
-            Fault::TwoNames => lock(&self.shared.wires.names).are_two = false,
+            Fault::TwoNames => lock(&self.shared.site.wires.names).are_two = false,
             Fault::Relocation => {
-                lock(&self.shared.wires.names).have_moved = true;
-                lock(&self.shared.node_faults).count_operation(FaultKind::Relocation);
+                lock(&self.shared.site.wires.names).have_moved = true;
+                lock(&self.shared.site.node_faults).count_operation(FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
                     self.return_soon(node);
                 }
@@ -120,25 +120,25 @@ where
         };
         let all = to_usize(self.scenario.shape.nodes);
         let can_spare = {
-            let checkers = lock(&self.shared.checkers);
+            let checkers = lock(&self.shared.site.checkers);
             !checkers.members().is_joint() && checkers.members().voters().len() == all
         };
         let Some(node) = window.fault.target().filter(|_| can_spare) else { return };
         self.operation.founder = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
-            lock(&self.shared.checkers).suspect(node);
+            lock(&self.shared.site.checkers).suspect(node);
             let set_aside = lock(&self.hardware(node).disk).set_aside();
             if let Err(error) = set_aside {
                 self.is_refused(node, &error.into());
             }
         } else {
             lock(&self.hardware(node).disk).empty();
-            lock(&self.shared.checkers).disk_emptied(node);
+            lock(&self.shared.site.checkers).disk_emptied(node);
         }
-        lock(&self.shared.node_faults).count_operation(window.fault.kind());
+        lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
         // This is the worst case: with a new key, the founder cannot reset the connections that its peers still use.
-        *lock(&self.hardware(node).certificate) += 1;
+        *lock(&self.installation(node).certificate) += 1;
         self.returning.insert(node, self.now + 1);
     }
 
@@ -162,7 +162,7 @@ where
 
     fn is_refused(&self, node: u64, error: &BackupError) {
         let what = format!("an operator can do nothing with the sound disk of node {node}: {error}");
-        lock(&self.shared.checkers).broken(Rule::Invariant, what);
+        lock(&self.shared.site.checkers).broken(Rule::Invariant, what);
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
@@ -170,8 +170,8 @@ where
         let read = held.and_then(|held| Ok((held, lock(&self.hardware(node).disk).read_all(&owner(node))?)));
         match read {
             Ok((held, durable)) => {
-                lock(&self.shared.node_faults).count_operation(window.fault.kind());
-                lock(&self.shared.checkers).continues_alone(node, &held, &durable);
+                lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
+                lock(&self.shared.site.checkers).continues_alone(node, &held, &durable);
                 self.return_soon(node);
             }
             Err(error) => self.is_refused(node, &error),

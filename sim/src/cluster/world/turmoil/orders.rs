@@ -3,8 +3,8 @@
 use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
-use super::net::host_name;
 use super::run::Run;
+use super::shared::host_name;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::HostCommand;
@@ -19,13 +19,13 @@ where
 {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
-        lock(&self.shared.checkers).note_time_of_leases(self.now * 1_000_000);
+        lock(&self.shared.site.checkers).note_time_of_leases(self.now * 1_000_000);
         for act in self.shared.stage.take_acts() {
-            let effects = lock(&self.shared.node_faults).effects.clone();
+            let effects = lock(&self.shared.site.node_faults).effects.clone();
             let order = act.record(
-                &mut lock(&self.shared.checkers),
+                &mut lock(&self.shared.site.checkers),
                 &mut lock(&effects),
-                &mut lock(&self.shared.marks),
+                &mut lock(&self.shared.site.marks),
             );
             if let Some((host, order)) = order {
                 self.carry_out(sim, host, order);
@@ -36,7 +36,7 @@ where
             self.shared.stage.has_stopped(host);
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
-        self.shared.stage.show(self.now * 1_000_000, &lock(&self.shared.checkers), phase);
+        self.shared.stage.show(self.now * 1_000_000, &lock(&self.shared.site.checkers), phase);
     }
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
@@ -58,7 +58,7 @@ where
     }
 
     fn runs(&self, host: u64) -> bool {
-        lock(&self.hardware(host).stop).strong_count() > 0
+        lock(&self.installation(host).stop).strong_count() > 0
     }
 
     fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: HostCommand) {
@@ -66,9 +66,9 @@ where
         let id = lock(&roster).id(host);
         match order {
             HostCommand::Stop => {
-                lock(&self.shared.checkers).operator_stops(id);
+                lock(&self.shared.site.checkers).operator_stops(id);
                 lock(&roster).stop(host);
-                if let Some(stop) = lock(&self.hardware(host).stop).upgrade() {
+                if let Some(stop) = lock(&self.installation(host).stop).upgrade() {
                     stop.notify_one();
                 }
                 self.stopping = Some(host);
@@ -86,12 +86,12 @@ where
                 lock(&roster).stop(host);
                 self.crash(sim, host, Cut::Killed);
                 lock(&self.hardware(host).disk).empty();
-                lock(&self.shared.checkers).operator_wipes(id, is_planned);
+                lock(&self.shared.site.checkers).operator_wipes(id, is_planned);
                 sim.bounce(host_name(host));
             }
             HostCommand::Join(id, peers) => {
-                lock(&roster).join(host, id, peers, &mut lock(&self.shared.checkers));
-                reachable!(lock(&self.shared.marks), Joined);
+                lock(&roster).join(host, id, peers, &mut lock(&self.shared.site.checkers));
+                reachable!(lock(&self.shared.site.marks), Joined);
             }
         }
     }

@@ -28,7 +28,7 @@ where
             self.now,
             &lock(&self.shared.history),
             &self.shared.stage,
-            &mut lock(&self.shared.checkers),
+            &mut lock(&self.shared.site.checkers),
         );
         if shape.quorum_until != planned {
             self.heal_minority(planned);
@@ -37,7 +37,7 @@ where
 
     /// Checks whether the run is over: a rule is broken, or the workload has ended and every node has caught up.
     pub(super) fn is_over(&mut self, sim: &mut Sim<'_>) -> bool {
-        let has_failed = lock(&self.shared.checkers).has_failed();
+        let has_failed = lock(&self.shared.site.checkers).has_failed();
         if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(INTERVAL) {
             return has_failed;
         }
@@ -47,17 +47,17 @@ where
             self.now,
             &present,
             is_idle,
-            &mut lock(&self.shared.checkers),
+            &mut lock(&self.shared.site.checkers),
         )
     }
 
     /// Returns the nodes that must catch up in the end.
     pub(super) fn present(&self) -> BTreeSet<u64> {
-        let node_faults = lock(&self.shared.node_faults);
+        let node_faults = lock(&self.shared.site.node_faults);
         lock(&self.shared.roster).present(
             &self.scenario,
             &lock(&node_faults.effects),
-            &lock(&self.shared.checkers),
+            &lock(&self.shared.site.checkers),
         )
     }
 }

@@ -7,7 +7,7 @@ use core::time::Duration;
 use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
 
-use super::clock::sim_nanos;
+use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::cluster::world::identities::{Holder, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.

@@ -11,15 +11,10 @@ use turmoil::Sim;
 
 use super::super::{Options, Report};
 use super::clients::run_clients;
-use super::clock::SkewedClock;
 use super::host::run_node;
-use super::net::{NetworkState, host_name};
-use super::pause::Turnstile;
-use super::plan::NodeFaults;
 use super::renewal::Renewals;
-use super::shared::{Hardware, Shared};
+use super::shared::{Installation, Shared, host_name};
 use crate::cluster::checkers::{Checkers, Rule};
-use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
 use crate::cluster::storage::block_device::Cut;
@@ -29,13 +24,14 @@ use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::history::{History, Outcome};
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
-use crate::cluster::world::disk::NodeDisk;
+use crate::cluster::world::hosts::hardware::Hardware;
+use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::phases::Phases;
 use crate::cluster::world::roster::Roster;
 use crate::cluster::world::stored::{Image, InterruptedWrite};
-use crate::kit::faults::{Fault, FaultKind, Host, NetworkFaults, Window};
+use crate::kit::faults::{Fault, FaultKind, Host, Window};
 use crate::kit::quic::entropy;
-use crate::kit::trace::{Record, Trace};
+use crate::kit::trace::Trace;
 use crate::reachable;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
@@ -85,8 +81,7 @@ pub(super) struct Operation {
 pub(super) struct Run<A> {
     pub(super) scenario: Scenario,
     pub(super) shared: Shared<A>,
-    network_faults: Arc<Mutex<NetworkFaults>>,
-    hardware: Vec<Hardware>,
+    hosts: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,
     /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
@@ -112,60 +107,41 @@ where
 {
     fn prepare(scenario: &Scenario, app: A, options: Options) -> Run<A> {
         let (seed, shape) = (scenario.root(), scenario.shape.clone());
-        let (low, high) = shape.message_micros;
-        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
-        let network_faults = Arc::new(Mutex::new(network_faults));
-        let node_faults = Arc::new(Mutex::new(NodeFaults::default()));
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
-        let trace = Arc::new(Mutex::new(trace));
         let checkers = Checkers::of(scenario, &app, options.ignored);
-        let checkers = Arc::new(Mutex::new(checkers));
-        let wires =
-            NetworkState::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
-        lock(&wires.names).are_slow = shape.slow_names;
-        lock(&wires.names).are_stale = shape.stale_names;
         // All of them fall into the time with faults, so that connections break before and after each one.
         let part = shape.faults_until / 8;
         let renewals = Renewals { steps: shape.renews_certificates.then(|| [2 * part, 4 * part, 6 * part]) };
         // A disk of atomic batches would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
-        let hardware = (0..=shape.nodes).map(|_| Hardware {
-            disk: Arc::new(Mutex::new(NodeDisk::new(store))),
-            clock: SkewedClock::start(),
-            turnstile: Turnstile::default(),
-            started: Arc::default(),
+        let hosts = (0..=shape.nodes).map(|_| Installation {
+            hardware: Hardware::new(store),
             certificate: Arc::default(),
             stop: Arc::default(),
             past: Arc::default(),
         });
-        let hardware = hardware.collect();
+        let hosts = hosts.collect();
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
         let is_on_disk = is_on_disk(&app);
+        let (stage, trace) = (WorldHandle::new(&shape, &scenario.faults), Arc::new(Mutex::new(trace)));
+        let shape = Shape { offloads: shape.offloads || is_on_disk, ..shape };
         let shared = Shared {
-            seed,
+            site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
             roster: Arc::new(Mutex::new(roster)),
-            stage: WorldHandle::new(&shape, &scenario.faults),
+            stage,
             enrolled: Arc::default(),
             is_on_disk,
-            shape: Shape { offloads: shape.offloads || is_on_disk, ..shape },
             app,
-            wires,
             renewals,
-            node_faults,
-            checkers,
             history: Arc::new(Mutex::new(History::default())),
-            marks: Arc::new(Mutex::new(Coverage::default())),
-            trace,
             recordings: options.recordings,
-            counts: Arc::default(),
             states: Arc::default(),
         };
         Run {
             scenario: scenario.clone(),
             shared,
-            network_faults,
-            hardware,
+            hosts,
             switches: switches(&scenario.faults),
             pending_crash: BTreeMap::new(),
             returning: BTreeMap::new(),
@@ -180,9 +156,9 @@ where
     }
 
     fn play(&mut self, tick: Duration) {
-        entropy::begin(self.shared.seed);
+        entropy::begin(self.shared.site.seed);
         let mut sim = turmoil::Builder::new()
-            .rng_seed(self.shared.seed.stream("turmoil", 0).draw())
+            .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
             .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 2))
             .tick_duration(tick)
@@ -194,7 +170,7 @@ where
             self.switch_faults(&mut sim);
             self.serve_programs(&mut sim);
             if let Err(error) = sim.step() {
-                lock(&self.shared.checkers).broken(Rule::Invariant, format!("a host stopped: {error}"));
+                lock(&self.shared.site.checkers).broken(Rule::Invariant, format!("a host stopped: {error}"));
             }
         }
         self.finish();
@@ -203,27 +179,26 @@ where
     fn populate(&self, sim: &mut Sim<'_>) {
         // Even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
-        for (number, hardware) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hardware)
-        {
-            let (shared, hardware) = (self.shared.clone(), hardware.clone());
-            sim.host(host_name(number), move || run_node(shared.clone(), number, hardware.clone()));
-            self.shared.wires.place(sim.lookup(host_name(number)), Host(number));
+        for (number, host) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hosts) {
+            let (shared, host) = (self.shared.clone(), host.clone());
+            sim.host(host_name(number), move || run_node(shared.clone(), number, host.clone()));
+            self.shared.site.wires.place(sim.lookup(host_name(number)), Host(number));
         }
         sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
-        self.shared.wires.place(sim.lookup("clients"), Host::CLIENTS);
+        self.shared.site.wires.place(sim.lookup("clients"), Host::CLIENTS);
     }
 
     fn finish(&mut self) {
         let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
         let (present, history) = (self.present(), lock(&self.shared.history));
-        let mut checkers = lock(&self.shared.checkers);
+        let mut checkers = lock(&self.shared.site.checkers);
         if checkers.has_failed() {
             return;
         }
         let shape = &self.scenario.shape;
         self.undecided = checkers.finish(&self.shared.app, shape, &history, is_sampled).is_err();
         for (mark, count) in checkers.coordination_marks() {
-            lock(&self.shared.marks).note_all(mark, count);
+            lock(&self.shared.site.marks).note_all(mark, count);
         }
         lock(&self.shared.states).retain(|node, _| present.contains(node));
         checkers.compare_states(&lock(&self.shared.states));
@@ -241,7 +216,7 @@ where
                 && is_quorum(returned)
         });
         if served {
-            reachable!(lock(&self.shared.marks), ServedByQuorum);
+            reachable!(lock(&self.shared.site.marks), ServedByQuorum);
         }
     }
 
@@ -268,10 +243,7 @@ where
                 continue;
             }
             let begins = change == Change::Begins;
-            let record = Record::Fault { id: window.id, fault: &window.fault, begins };
-            lock(&self.shared.trace).record(self.now * 1_000_000, &record);
-            lock(&self.network_faults).set(&window, begins);
-            lock(&self.shared.node_faults).set(&window, begins);
+            self.shared.site.switch(self.now, &window, begins);
             if begins { self.begin(sim, place, &window) } else { self.end(sim, &window) }
         }
         self.carry_out_due_crashes(sim);
@@ -303,8 +275,8 @@ where
             Fault::DiskWiped { node } => {
                 self.crash(sim, *node, Cut::Killed);
                 let held = lock(&self.hardware(*node).disk).empty();
-                self.shared.wires.outdate(*node, self.scenario.shape.faults_until);
-                lock(&self.shared.checkers).disk_emptied(*node);
+                self.shared.site.wires.outdate(*node, self.scenario.shape.faults_until);
+                lock(&self.shared.site.checkers).disk_emptied(*node);
                 if held {
                     self.count_effect(*node, kind);
                 }
@@ -313,15 +285,15 @@ where
                 self.crash(sim, *node, Cut::Killed);
                 let Some(image) = self.images.remove(&place) else { return };
                 if lock(&self.hardware(*node).disk).replace(image) {
-                    lock(&self.shared.checkers).roll_back(*node);
+                    lock(&self.shared.site.checkers).roll_back(*node);
                     self.count_effect(*node, kind);
                 }
             }
             Fault::BitRot { node } => {
                 self.crash(sim, *node, Cut::Killed);
-                let mut random = self.shared.seed.stream("bit rot", window.id);
+                let mut random = self.shared.site.seed.stream("bit rot", window.id);
                 if lock(&self.hardware(*node).disk).rot(&mut random) > 0 {
-                    lock(&self.shared.checkers).damaged(*node);
+                    lock(&self.shared.site.checkers).damaged(*node);
                     self.count_effect(*node, kind);
                 }
             }
@@ -335,11 +307,10 @@ where
             }
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
-                let seed = self.scenario.seed;
-                lock(&self.hardware(*node).disk).change_faults(|disk| window.fault.switch(disk, true, seed));
+                self.hardware(*node).switch_disk_fault(&window.fault, true, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                let by = self.shared.seed.stream("misdirection", window.id).between(1, 65);
+                let by = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
                 lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = Some(by));
             }
             // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
@@ -366,12 +337,11 @@ where
             Fault::Pause { node } => self.hardware(*node).turnstile.open(),
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
-                let seed = self.scenario.seed;
-                lock(&self.hardware(*node).disk).change_faults(|disk| window.fault.switch(disk, false, seed));
+                self.hardware(*node).switch_disk_fault(&window.fault, false, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
                 lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = None);
-                if lock(&self.shared.node_faults).had_effect(window.id) {
+                if lock(&self.shared.site.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, Cut::Killed);
                     self.return_soon(*node);
@@ -382,7 +352,7 @@ where
     }
 
     fn count_effect(&self, node: u64, kind: FaultKind) {
-        lock(&self.shared.node_faults).count_effect(node, kind);
+        lock(&self.shared.site.node_faults).count_effect(node, kind);
     }
 
     /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
@@ -410,10 +380,10 @@ where
         self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();
         let key = node * 10_000 + *lock(&hardware.started);
-        let mut random = self.shared.seed.stream("power loss", key);
+        let mut random = self.shared.site.seed.stream("power loss", key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let ended = lock(&hardware.disk).cut(cut, &mut random);
-        lock(&self.shared.marks).started(node);
+        lock(&self.shared.site.marks).started(node);
         hardware.turnstile.open();
         sim.crash(host_name(node));
         ended
@@ -425,15 +395,19 @@ where
     }
 
     pub(super) fn hardware(&self, node: u64) -> &Hardware {
-        &self.hardware[to_usize(node - 1)]
+        &self.installation(node).hardware
+    }
+
+    pub(super) fn installation(&self, node: u64) -> &Installation {
+        &self.hosts[to_usize(node - 1)]
     }
 
     fn report(&self, report: &mut Report) {
-        let (checkers, trace) = (lock(&self.shared.checkers), lock(&self.shared.trace));
-        let (elections, restarts) = *lock(&self.shared.counts);
+        let (checkers, trace) = (lock(&self.shared.site.checkers), lock(&self.shared.site.trace));
+        let (elections, restarts) = *lock(&self.shared.site.counts);
         *report = Report {
-            effects: lock(&lock(&self.shared.node_faults).effects).clone(),
-            marks: lock(&self.shared.marks).clone(),
+            effects: lock(&lock(&self.shared.site.node_faults).effects).clone(),
+            marks: lock(&self.shared.site.marks).clone(),
             tally: checkers.tally().clone(),
             history: lock(&self.shared.history).clone(),
             simulated: Duration::from_millis(self.now),

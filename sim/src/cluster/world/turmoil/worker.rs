@@ -9,11 +9,11 @@ use rivven_cluster::quic::{Answered, Client, ClientError, ClientSession, Committ
 use rivven_cluster::rng::Seed;
 use tokio::time::timeout;
 
-use super::clock::sim_nanos;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::workload::history::{History, Outcome};
 use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
+use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};
 
 /// One client.

@@ -189,7 +189,7 @@ fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     }
 }
 
-/// Returns the lanes from top to bottom: nodes, clients, faults.
+/// Returns the lanes from top to bottom: nodes, programs, faults.
 fn lanes_of(picture: &Picture) -> Vec<Lane> {
     let mut lanes: Vec<Lane> = picture.events.iter().map(|event| event.lane).collect();
     lanes.extend(picture.node_views.keys());
@@ -261,7 +261,9 @@ impl LaneData {
     fn of(lane: &Lane) -> LaneData {
         let kind = match lane {
             Lane::Node(_) => "node",
-            Lane::Client(_) | Lane::Clients => "client",
+            Lane::Application(_) | Lane::Resource(_) | Lane::Test | Lane::Client(_) | Lane::Clients => {
+                "client"
+            }
             Lane::World => "world",
         };
         LaneData { name: lane.to_string(), kind }

@@ -14,9 +14,8 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::faults::NodeFaults;
 use super::pause::Turnstile;
-use super::plan::NodeFaults;
-use super::shared::{Hardware, Shared};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::disk::NodeDisk;
@@ -27,22 +26,22 @@ use crate::kit::faults::FaultKind;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The disk of one process.
-pub(super) struct SimDisk {
-    host: u64,
-    node: u64,
-    disk: Arc<Mutex<NodeDisk>>,
+pub(crate) struct SimDisk {
+    pub(super) host: u64,
+    pub(super) node: u64,
+    pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
-    dedicated: Option<Turnstile>,
-    latency: Stream,
-    shape: Shape,
-    node_faults: Arc<Mutex<NodeFaults>>,
-    checkers: Arc<Mutex<Checkers>>,
+    pub(super) dedicated: Option<Turnstile>,
+    pub(super) latency: Stream,
+    pub(super) shape: Shape,
+    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
+    pub(super) checkers: Arc<Mutex<Checkers>>,
     /// Operations in progress, with the time at which each one completes.
-    under_way: Vec<(Instant, Work)>,
+    pub(super) under_way: Vec<(Instant, Work)>,
 }
 
 /// An operation of the disk.
-enum Work {
+pub(super) enum Work {
     /// A write. The store reports its result on completion.
     Write(WriteId),
     /// Another operation, with its result.
@@ -50,12 +49,9 @@ enum Work {
 }
 
 impl SimDisk {
-    pub(super) fn new<A>(host: u64, shared: &Shared<A>, hardware: &Hardware, mut latency: Stream) -> SimDisk {
-        let (disk, dedicated) =
-            (Arc::clone(&hardware.disk), latency.chance(1, 2).then(|| hardware.turnstile.clone()));
-        let (node, shape) = (lock(&shared.roster).id(host), shared.shape.clone());
-        let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
-        SimDisk { host, node, disk, dedicated, latency, shape, node_faults, checkers, under_way: Vec::new() }
+    /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
+    pub(crate) fn draw_runtime(&mut self, tasks: &Turnstile) {
+        self.dedicated = self.latency.chance(1, 2).then(|| tasks.clone());
     }
 
     fn draw_latency(&mut self) -> Duration {

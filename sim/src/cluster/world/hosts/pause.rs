@@ -17,7 +17,7 @@ use rivven_cluster::primitives::lock;
 
 /// A switch that pauses and resumes the tasks of one host.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turnstile(Arc<Mutex<State>>);
+pub(crate) struct Turnstile(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -28,11 +28,11 @@ struct State {
 }
 
 impl Turnstile {
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         lock(&self.0).is_closed = true;
     }
 
-    pub(super) fn open(&self) {
+    pub(crate) fn open(&self) {
         let mut state = lock(&self.0);
         state.is_closed = false;
         for waker in state.waiting.drain(..) {
@@ -41,13 +41,13 @@ impl Turnstile {
     }
 
     /// Pauses the tasks until the result is dropped, whether or not the turnstile is open.
-    pub(super) fn block(self) -> Blocked {
+    pub(crate) fn block(self) -> Blocked {
         lock(&self.0).is_blocked = true;
         Blocked(self)
     }
 
     /// Wraps a task so that it only runs while the turnstile is open.
-    pub(super) fn guard<T>(
+    pub(crate) fn guard<T>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = T> + Send>> {
@@ -65,7 +65,7 @@ impl Turnstile {
 }
 
 /// A blocking system call in progress.
-pub(super) struct Blocked(Turnstile);
+pub(crate) struct Blocked(Turnstile);
 
 impl Drop for Blocked {
     fn drop(&mut self) {
@@ -78,7 +78,7 @@ impl Drop for Blocked {
 }
 
 /// The runtime of quinn, with every task wrapped by [`Turnstile::guard`].
-pub(super) struct PausableRuntime(pub(super) Turnstile);
+pub(crate) struct PausableRuntime(pub(crate) Turnstile);
 
 impl Runtime for PausableRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {

@@ -1,4 +1,4 @@
-//! The faults of the plan that are active in the turmoil world, and their effects.
+//! The faults of the plan that are active on the simulated hosts, and their effects.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use crate::kit::faults::{Effects, Fault, FaultKind, Window};
 
 /// The faults that affect single nodes, and the effects of all faults.
 #[derive(Default)]
-pub(super) struct NodeFaults {
+pub(crate) struct NodeFaults {
     /// Latest fault of each kind at each node, active or ended.
     last: BTreeMap<(u64, FaultKind), Window>,
     /// The active faults among them.
@@ -17,12 +17,12 @@ pub(super) struct NodeFaults {
     /// IDs of the operations on the whole cluster that have begun.
     operations: BTreeMap<FaultKind, u64>,
     /// Effects of all faults. The network shares them, and counts the effects of its own faults.
-    pub(super) effects: Arc<Mutex<Effects>>,
+    pub(crate) effects: Arc<Mutex<Effects>>,
 }
 
 impl NodeFaults {
     /// Records that a fault begins or ends.
-    pub(super) fn set(&mut self, window: &Window, begins: bool) {
+    pub(crate) fn set(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {
             self.operations.insert(window.fault.kind(), window.id);
         }
@@ -37,32 +37,32 @@ impl NodeFaults {
     }
 
     /// Counts an effect of the latest fault of this kind at a node. Returns `false` if there was no such fault.
-    pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) -> bool {
+    pub(crate) fn count_effect(&mut self, node: u64, kind: FaultKind) -> bool {
         let Some(window) = self.last.get(&(node, kind)) else { return false };
         lock(&self.effects).count(window.id, kind);
         true
     }
 
     /// Counts an effect of the operation of this kind, if it has begun.
-    pub(super) fn count_operation(&mut self, kind: FaultKind) {
+    pub(crate) fn count_operation(&mut self, kind: FaultKind) {
         if let Some(id) = self.operations.get(&kind) {
             lock(&self.effects).count(*id, kind);
         }
     }
 
     /// Checks whether the fault with this ID had an effect.
-    pub(super) fn had_effect(&self, id: u64) -> bool {
+    pub(crate) fn had_effect(&self, id: u64) -> bool {
         lock(&self.effects).had(id)
     }
 
     /// Checks whether a fault of this kind is active at a node.
-    pub(super) fn is_on(&self, node: u64, kind: FaultKind) -> bool {
+    pub(crate) fn is_on(&self, node: u64, kind: FaultKind) -> bool {
         self.active.contains_key(&(node, kind))
     }
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs of the node are slow. Counts that as an
     /// effect.
-    pub(super) fn slow(&mut self, node: u64) -> Option<u64> {
+    pub(crate) fn slow(&mut self, node: u64) -> Option<u64> {
         let window = self.active.get(&(node, FaultKind::SlowSync))?;
         let Fault::SlowSync { most, .. } = window.fault else { return None };
         lock(&self.effects).count(window.id, FaultKind::SlowSync);
@@ -71,7 +71,7 @@ impl NodeFaults {
 
     /// Counts the fault that made a write fail: an active disk fault, or else a recent one. Returns `false` if there
     /// is none.
-    pub(super) fn write_failed(&mut self, node: u64) -> bool {
+    pub(crate) fn write_failed(&mut self, node: u64) -> bool {
         let lasting = [FaultKind::FullDisk, FaultKind::ReadErrors];
         let cause = lasting.into_iter().find(|kind| self.is_on(node, *kind));
         let at_once = [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors];

@@ -1,61 +1,70 @@
-//! Passes everything that a node of the turmoil world does to the checkers and the trace.
+//! Passes everything that a node on a simulated host does to the checkers and the trace.
 
 use rivven_cluster::driver::Observer;
 use rivven_cluster::node::{Event, Input, Node, Output};
 use rivven_cluster::primitives::lock;
-use rivven_cluster::raft::Role;
-use rivven_cluster::state_machine::StateMachine as _;
+use rivven_cluster::raft::{Role, Snapshot};
+use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::clock::sim_nanos;
-use super::shared::Shared;
-use crate::cluster::checkers::Rule;
-use crate::cluster::observe::recording::{Recording, Step};
+use super::site::Site;
+use crate::cluster::checkers::{Checkers, Describe, Rule};
 use crate::cluster::workload::app::{Application, Recorded};
-use crate::cluster::workload::stage::Phase;
 use crate::kit::faults::FaultKind;
 use crate::kit::report::{NodeView, Picture};
 use crate::kit::trace::Record;
 
+/// The checks that need to know the state machine `M`. By default, there are none.
+pub(crate) trait Inspect<M>: Describe {
+    /// Checks a snapshot that `node` saves.
+    fn saves(&self, _checkers: &mut Checkers, _node: u64, _snapshot: &Snapshot) {}
+
+    /// Checks the state machine of `node` after it has applied commands.
+    fn has_applied(&self, _checkers: &mut Checkers, _node: u64, _machine: &M) {}
+}
+
+impl<A: Application> Inspect<A::Machine> for A {
+    fn saves(&self, checkers: &mut Checkers, node: u64, snapshot: &Snapshot) {
+        checkers.saves(self, node, snapshot);
+    }
+
+    fn has_applied(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
+        checkers.holds(self, node, machine);
+    }
+}
+
 /// The observer of one process.
-pub(super) struct Probe<A> {
+pub(crate) struct Probe<A> {
     host: u64,
     node: u64,
-    shared: Shared<A>,
+    site: Site,
+    app: A,
     /// Number of outputs since the node last settled.
     outputs: u64,
     /// Outputs of the first step. The checkers must first learn of the commands that the node has applied while it started.
     first: Option<Vec<Output>>,
-    recording: Option<Recording>,
 }
 
 impl<A> Probe<A> {
-    pub(super) fn new(host: u64, shared: Shared<A>, recording: Option<Recording>) -> Probe<A> {
-        lock(&shared.trace).draw(|picture| picture.started(sim_nanos(), host));
-        let node = lock(&shared.roster).id(host);
-        Probe { host, node, shared, outputs: 0, first: Some(Vec::new()), recording }
+    pub(crate) fn new(host: u64, node: u64, site: Site, app: A) -> Probe<A> {
+        lock(&site.trace).draw(|picture| picture.started(sim_nanos(), host));
+        Probe { host, node, site, app, outputs: 0, first: Some(Vec::new()) }
     }
 
     fn trace(&self, record: &Record<'_>) {
-        lock(&self.shared.trace).record(sim_nanos(), record);
-    }
-
-    fn record(&mut self, step: impl FnOnce() -> Step) {
-        if let Some(recording) = &mut self.recording {
-            recording.steps.push(step());
-        }
+        lock(&self.site.trace).record(sim_nanos(), record);
     }
 }
 
-impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
+impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
         self.trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
-        self.record(|| Step::Input(now, input.clone()));
-        let mut checkers = lock(&self.shared.checkers);
+        let mut checkers = lock(&self.site.checkers);
         checkers.note_time_of_leases(sim_nanos());
         checkers.input(self.node, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
-            let is_explained = lock(&self.shared.node_faults).write_failed(self.host);
+            let is_explained = lock(&self.site.node_faults).write_failed(self.host);
             if !is_explained && !checkers.suspects(self.node) {
                 let what = format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
                 checkers.broken(Rule::Invariant, what);
@@ -65,8 +74,7 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
 
     fn timeout(&mut self, now: Instant) {
         self.trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
-        self.record(|| Step::Timeout(now));
-        let mut node_faults = lock(&self.shared.node_faults);
+        let mut node_faults = lock(&self.site.node_faults);
         if node_faults.is_on(self.host, FaultKind::ClockDrift) {
             node_faults.count_effect(self.host, FaultKind::ClockDrift);
         }
@@ -74,38 +82,36 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
 
     fn output(&mut self, _now: Instant, output: &Output) {
         self.trace(&Record::Output { node: self.host, output });
-        self.record(|| Step::Output(output.clone()));
         self.outputs += 1;
-        lock(&self.shared.marks).observe(self.host, output);
+        lock(&self.site.marks).observe(self.host, output);
         match &mut self.first {
             Some(first) => first.push(output.clone()),
-            None => lock(&self.shared.checkers).output(self.node, output),
+            None => lock(&self.site.checkers).output(self.node, output),
         }
         if let Output::SaveSnapshot(snapshot) = output {
-            lock(&self.shared.checkers).saves(&self.shared.app, self.node, snapshot);
+            self.app.saves(&mut lock(&self.site.checkers), self.node, snapshot);
         }
         if let Output::Event(Event::Standing(standing)) = output {
-            lock(&self.shared.counts).0 += u64::from(standing.role == Role::Leader);
+            lock(&self.site.counts).0 += u64::from(standing.role == Role::Leader);
         }
     }
 
-    fn settled(&mut self, now: Instant, node: &Node<Recorded<A::Machine>>) {
+    fn settled(&mut self, now: Instant, node: &Node<Recorded<M>>) {
         node.assert_invariants();
-        self.record(|| Step::Settled);
         let draw = |picture: &mut Picture| picture.settled(sim_nanos(), self.host, NodeView::of(node));
-        lock(&self.shared.trace).draw(draw);
+        lock(&self.site.trace).draw(draw);
         let outputs = core::mem::take(&mut self.outputs);
-        let mut checkers = lock(&self.shared.checkers);
+        let mut checkers = lock(&self.site.checkers);
         checkers.note_time_of_leases(sim_nanos());
         let executed = node.state_machine().take_executed();
-        checkers.executed(&self.shared.app, self.node, &executed);
+        checkers.executed(&self.app, self.node, &executed);
         checkers.changed(self.node, node);
         checkers.restored(self.node, node);
         for output in self.first.take().iter().flatten() {
             checkers.output(self.node, output);
         }
         if !executed.is_empty() {
-            checkers.holds(&self.shared.app, self.node, node.state_machine().machine());
+            self.app.has_applied(&mut checkers, self.node, node.state_machine().machine());
         }
         checkers.stepped(self.node, node.standing(), node.indexes());
         checkers.ends_step(self.node, node, now);
@@ -117,26 +123,14 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         checkers.gossips(self.node, node.gossip());
         checkers.replicates(self.node, node.replicas(), node.metadata());
         if checkers.knows(self.node, node.metadata()) {
-            lock(&self.shared.marks).observe_metadata(node.metadata());
+            lock(&self.site.marks).observe_metadata(node.metadata());
         }
         checkers.examine(self.node, node);
-        // While an order is in progress, the state is ahead of the applied index.
-        let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_task().is_none();
-        if let Some(indexes) = node.indexes().filter(|_| is_final) {
-            let mut states = lock(&self.shared.states);
-            if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {
-                states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));
-            }
-        }
     }
 }
 
 impl<A> Drop for Probe<A> {
     fn drop(&mut self) {
-        lock(&self.shared.trace).draw(|picture| picture.ended(sim_nanos(), self.host));
-        let recording = self.recording.take().filter(|recording| !recording.steps.is_empty());
-        if let (Some(recordings), Some(recording)) = (&self.shared.recordings, recording) {
-            lock(recordings).push(recording);
-        }
+        lock(&self.site.trace).draw(|picture| picture.ended(sim_nanos(), self.host));
     }
 }

@@ -1,4 +1,4 @@
-//! The network of the turmoil world: the datagrams of its hosts, and the resolver of their names.
+//! The network of the simulated hosts: their datagrams, and the resolver of their names.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,8 +13,8 @@ use rivven_cluster::rng::Seed;
 use tokio::time::sleep;
 
 use super::clock::{SimWall, sim_nanos};
+use super::faults::NodeFaults;
 use super::pause::{PausableRuntime, Turnstile};
-use super::plan::NodeFaults;
 use crate::cluster::scenario::shape::SLOW_LOOKUP;
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{FaultKind, Host, NetworkFaults};
@@ -24,35 +24,38 @@ use crate::kit::trace::Trace;
 
 /// State that all sockets of a run share.
 #[derive(Clone)]
-pub(super) struct NetworkState {
-    pub(super) datagrams: Datagrams,
+pub(crate) struct NetworkState {
+    pub(crate) datagrams: Datagrams,
     node_faults: Arc<Mutex<NodeFaults>>,
     /// Host names that are valid at this time.
-    pub(super) names: Arc<Mutex<Names>>,
+    pub(crate) names: Arc<Mutex<Names>>,
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
     outdated: Arc<Mutex<BTreeMap<u64, u64>>>,
+    /// Returns the IP address of a host.
+    lookup: fn(u64) -> IpAddr,
 }
 
 impl NetworkState {
-    pub(super) fn new(
+    pub(crate) fn new(
         network_faults: Arc<Mutex<NetworkFaults>>,
         node_faults: Arc<Mutex<NodeFaults>>,
         trace: Arc<Mutex<Trace>>,
+        lookup: fn(u64) -> IpAddr,
     ) -> NetworkState {
         let effects = Arc::clone(&lock(&node_faults).effects);
         let datagrams = Datagrams::new(network_faults, effects, trace);
-        NetworkState { datagrams, node_faults, names: Arc::default(), outdated: Arc::default() }
+        NetworkState { datagrams, node_faults, names: Arc::default(), outdated: Arc::default(), lookup }
     }
 
     /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
-    pub(super) fn outdate(&self, node: u64, until: u64) {
+    pub(crate) fn outdate(&self, node: u64, until: u64) {
         if lock(&self.names).are_stale {
             lock(&self.outdated).insert(node, until);
         }
     }
 
     /// Opens a socket on a host, with all else that an endpoint needs.
-    pub(super) fn environment(
+    pub(crate) fn environment(
         &self,
         host: Host,
         port: u16,
@@ -70,7 +73,7 @@ impl NetworkState {
     }
 
     /// Sets the IP address of a host.
-    pub(super) fn place(&self, address: IpAddr, host: Host) {
+    pub(crate) fn place(&self, address: IpAddr, host: Host) {
         self.datagrams.place(address, host);
     }
 }
@@ -85,14 +88,14 @@ struct SimResolver(NetworkState);
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let (named, names) = (Address::of(name), *lock(&self.0.names));
-        if !names.lead_to(named) {
+        let names = *lock(&self.0.names);
+        let Some(named) = Address::parse(name).filter(|named| names.lead_to(*named)) else {
             return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
-        }
+        };
         if named.is_second() {
             lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
         }
-        let mut addresses = vec![SocketAddr::new(turmoil::lookup(host_name(named.node)), name.port())];
+        let mut addresses = vec![SocketAddr::new((self.0.lookup)(named.node), name.port())];
         if names.are_stale {
             let is_outdated = lock(&self.0.outdated).get(&named.node).is_some_and(|until| now() < *until);
             let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
@@ -106,9 +109,4 @@ impl Resolver for SimResolver {
             Ok(addresses)
         })
     }
-}
-
-/// Returns the host name of a node.
-pub(super) fn host_name(node: u64) -> String {
-    format!("node{node}")
 }

@@ -1,4 +1,4 @@
-//! The clock of a simulated host: the time of turmoil with a skew.
+//! The clock of a simulated host: the simulated time with a skew.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -7,23 +7,23 @@ use rivven_cluster::driver::Clock;
 use rivven_cluster::primitives::{lock, saturating_u32};
 use rivven_cluster::time::{Instant, WallSeconds};
 
-pub(super) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
+pub(crate) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
 use crate::kit::runtime::clock::Skew;
 
 /// A clock that faults can set ahead or make drift. All processes of a host share its skew.
 #[derive(Clone)]
-pub(super) struct SkewedClock(Arc<Mutex<Skew>>);
+pub(crate) struct SkewedClock(Arc<Mutex<Skew>>);
 
 impl SkewedClock {
-    pub(super) fn start() -> SkewedClock {
+    pub(crate) fn start() -> SkewedClock {
         SkewedClock(Arc::new(Mutex::new(Skew::start(0))))
     }
 
-    pub(super) fn jump(&self, now: u64, ahead: u64) {
+    pub(crate) fn jump(&self, now: u64, ahead: u64) {
         lock(&self.0).jump(now, ahead);
     }
 
-    pub(super) fn drift(&self, now: u64, ppm: i64) {
+    pub(crate) fn drift(&self, now: u64, ppm: i64) {
         lock(&self.0).drift(now, ppm);
     }
 }

@@ -1,0 +1,146 @@
+//! What all hosts of a run share, and the parts from which one of them starts a node.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::StorageError;
+use rivven_cluster::node::{Config, Durable};
+use rivven_cluster::primitives::lock;
+use rivven_cluster::quic::{Environment, Parts};
+use rivven_cluster::rng::Seed;
+
+use super::clock::SkewedClock;
+use super::disk::SimDisk;
+use super::faults::NodeFaults;
+use super::hardware::Hardware;
+use super::net::NetworkState;
+use crate::cluster::checkers::Checkers;
+use crate::cluster::observe::coverage::Coverage;
+use crate::cluster::scenario::shape::{GOSSIP_PORT, Shape};
+use crate::cluster::world::identities::owner;
+use crate::cluster::world::listing::has_forgotten;
+use crate::kit::faults::{FaultKind, Host, NetworkFaults, Window};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::trace::{Record, Trace};
+use crate::reachable;
+
+/// Port on which nodes listen.
+pub(crate) const PORT: u16 = 9093;
+
+/// The network, the faults, the checkers and the trace of a run.
+#[derive(Clone)]
+pub(crate) struct Site {
+    pub(crate) seed: Seed,
+    pub(crate) shape: Shape,
+    pub(crate) wires: NetworkState,
+    pub(crate) network_faults: Arc<Mutex<NetworkFaults>>,
+    pub(crate) node_faults: Arc<Mutex<NodeFaults>>,
+    pub(crate) checkers: Arc<Mutex<Checkers>>,
+    pub(crate) marks: Arc<Mutex<Coverage>>,
+    pub(crate) trace: Arc<Mutex<Trace>>,
+    /// Number of won elections, and of process starts without the first start of each node.
+    pub(crate) counts: Arc<Mutex<(u64, u64)>>,
+}
+
+impl Site {
+    /// Creates a site without faults. `lookup` returns the IP address of a host.
+    pub(crate) fn new(
+        seed: Seed,
+        shape: Shape,
+        checkers: Checkers,
+        trace: Arc<Mutex<Trace>>,
+        lookup: fn(u64) -> IpAddr,
+    ) -> Site {
+        let (low, high) = shape.message_micros;
+        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
+        let (network_faults, node_faults) = (Arc::new(Mutex::new(network_faults)), Arc::default());
+        let wires = NetworkState::new(
+            Arc::clone(&network_faults),
+            Arc::clone(&node_faults),
+            Arc::clone(&trace),
+            lookup,
+        );
+        lock(&wires.names).are_slow = shape.slow_names;
+        lock(&wires.names).are_stale = shape.stale_names;
+        let (checkers, marks, counts) = (Arc::new(Mutex::new(checkers)), Arc::default(), Arc::default());
+        Site { seed, shape, wires, network_faults, node_faults, checkers, marks, trace, counts }
+    }
+
+    /// Records that a fault begins or ends at `now`, in milliseconds. The network and slow disks act on it by themselves.
+    pub(crate) fn switch(&self, now: u64, window: &Window, begins: bool) {
+        let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+        lock(&self.trace).record(now * MILLISECOND, &record);
+        lock(&self.network_faults).set(window, begins);
+        lock(&self.node_faults).set(window, begins);
+    }
+
+    /// Opens the disk of a node and passes the durable state to the checkers.
+    pub(crate) fn open_disk(
+        &self,
+        host: u64,
+        node: u64,
+        hardware: &Hardware,
+    ) -> Result<Durable, StorageError> {
+        let mut disk = lock(&hardware.disk);
+        let was_aiming = disk.disk_faults().misdirects_by.is_some();
+        let opened = disk.open(&owner(node));
+        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+            lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
+            lock(&self.checkers).suspect(node);
+        }
+        let durable = opened?;
+        if has_forgotten(&durable) {
+            lock(&self.checkers).starts_after_quarantine(node);
+            reachable!(lock(&self.marks), StoreSetAside);
+        } else {
+            lock(&self.checkers).started(node, &durable);
+        }
+        Ok(durable)
+    }
+
+    /// Binds the ports of a node, and returns them with its disk and its clock. `seed` is that of the node.
+    pub(crate) fn parts(
+        &self,
+        host: u64,
+        hardware: &Hardware,
+        config: &Config,
+        durable: Durable,
+        seed: Seed,
+    ) -> io::Result<Parts<SimDisk, SkewedClock>> {
+        let listen = |port, seed| self.wires.environment(Host(host), port, seed, hardware.turnstile.clone());
+        let gossip = config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0)));
+        Ok(Parts {
+            gossip: gossip.transpose()?,
+            seams: listen(PORT, seed)?,
+            storage: SimDisk {
+                host,
+                node: config.id.value(),
+                disk: Arc::clone(&hardware.disk),
+                dedicated: None,
+                latency: seed.stream("disk latency", 0),
+                shape: self.shape.clone(),
+                node_faults: Arc::clone(&self.node_faults),
+                checkers: Arc::clone(&self.checkers),
+                under_way: Vec::new(),
+            },
+            durable,
+            clock: hardware.clock.clone(),
+        })
+    }
+
+    /// Returns the function that opens the sockets of the clients of a node.
+    pub(crate) fn client_sockets(
+        &self,
+        host: u64,
+        hardware: &Hardware,
+        seed: Seed,
+    ) -> impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + use<> {
+        let (wires, turnstile, opened) = (self.wires.clone(), hardware.turnstile.clone(), AtomicU64::new(0));
+        move |bind| {
+            let seed = seed.child("client", opened.fetch_add(1, Ordering::Relaxed));
+            wires.environment(Host(host), bind.port(), seed, turnstile.clone())
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Ends a [`RaftNode`](crate::RaftNode) without owning it.
+
+use core::convert::Infallible;
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio::sync::oneshot;
+
+use super::clients::Clients;
+use super::ending::Ending;
+use crate::base::primitives::lock;
+use crate::driver::Handle;
+use crate::quic::{Client, RaftNodeError};
+
+/// The node stops at once when this sender is dropped.
+pub(super) type Owner = Mutex<Option<oneshot::Sender<Infallible>>>;
+
+pub(crate) struct NodeControl {
+    pub(super) clients: Arc<Clients>,
+    pub(crate) handle: Handle,
+    pub(super) ending: Arc<Ending>,
+    pub(super) owner: Weak<Owner>,
+}
+
+impl NodeControl {
+    pub(crate) fn own_client(&self) -> &Client {
+        &self.clients.own
+    }
+
+    pub(crate) fn clients(&self) -> Vec<Client> {
+        self.clients.all()
+    }
+
+    /// Does the same as [`RaftNode::stop`](crate::RaftNode::stop).
+    pub(crate) async fn stop(&self) -> Result<(), RaftNodeError> {
+        self.ending.shut_down(|| self.clients.shut_down(self.handle.clone()));
+        self.stopped().await
+    }
+
+    /// Closes the clients, and stops the node as if it were dropped.
+    pub(crate) fn kill(&self) {
+        for client in self.clients() {
+            client.close();
+        }
+        if let Some(owner) = self.owner.upgrade() {
+            lock(&owner).take();
+        }
+    }
+
+    pub(crate) async fn stopped(&self) -> Result<(), RaftNodeError> {
+        self.ending.wait().await
+    }
+}

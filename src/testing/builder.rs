@@ -1,0 +1,104 @@
+//! [`TestClusterBuilder`]: a test cluster with other settings.
+
+use core::fmt;
+
+use super::cluster::{TestCluster, boxed};
+use super::error::TestClusterError;
+use super::settings::{Configure, Settings};
+use crate::application::state_machine::StateMachine;
+use crate::node::Config;
+
+/// Changes the settings of a [`TestCluster`]. [`TestCluster::builder`] creates it.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::KeyValue;
+/// use rivven_cluster::testing::TestCluster;
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let cluster = TestCluster::builder(3)
+///     .configure(|config| config.limits.snapshot_entries = 10)
+///     .start(|_id| KeyValue::default())
+///     .await?;
+/// # Ok(cluster.shutdown().await?)
+/// # }
+/// ```
+#[must_use]
+pub struct TestClusterBuilder {
+    nodes: u64,
+    configure: Vec<Configure>,
+}
+
+impl TestCluster {
+    /// Starts nodes with the IDs 1 to `nodes`, and waits until all of them are ready.
+    ///
+    /// `state_machine` is called for each start of a node. Locks and elections need a [`KeyValue`](crate::KeyValue), or your
+    /// own state machine in a [`WithMap`](crate::kv::WithMap).
+    ///
+    /// # Errors
+    ///
+    /// Fails if tokio's clock is paused, if a node cannot start, or if one is not ready after 30 s.
+    pub async fn start<S>(
+        nodes: u64,
+        state_machine: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Result<TestCluster, TestClusterError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        TestCluster::builder(nodes).start(move |_| state_machine()).await
+    }
+
+    /// Returns a builder for a cluster with other settings, or whose state machines depend on the node ID.
+    pub fn builder(nodes: u64) -> TestClusterBuilder {
+        TestClusterBuilder { nodes, configure: Vec::new() }
+    }
+}
+
+impl TestClusterBuilder {
+    /// Changes the configuration of each node, whenever it starts. Several functions run in the order of their calls.
+    ///
+    /// The initial configuration has the defaults of production, with three differences: Raft has twice the timeouts, for busy hosts,
+    /// the founders do not wait for an earlier cluster, and all nodes host partitions, with short timeouts for fencing.
+    pub fn configure(
+        mut self,
+        configure: impl Fn(&mut Config) + Send + Sync + 'static,
+    ) -> TestClusterBuilder {
+        self.configure.push(Box::new(configure));
+        self
+    }
+
+    /// Starts the cluster like [`TestCluster::start`]. `state_machine` gets the ID of the node that starts.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`TestCluster::start`].
+    pub async fn start<S>(
+        self,
+        state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
+    ) -> Result<TestCluster, TestClusterError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        self.prepare(state_machine)?.start_all().await
+    }
+
+    /// Reserves the ports, but starts no node.
+    #[doc(hidden)]
+    pub fn prepare<S>(
+        self,
+        state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
+    ) -> Result<TestCluster, TestClusterError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        Ok(TestCluster::new(Settings::new(self.nodes, self.configure)?, boxed(state_machine)))
+    }
+}
+
+impl fmt::Debug for TestClusterBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestClusterBuilder").field("nodes", &self.nodes).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,100 @@
+//! The connection of a process to the network, which a test can cut.
+
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+
+use crate::base::primitives::lock;
+use crate::quic::Environment;
+
+/// Connects any number of sockets to the network. Clones control the same sockets.
+#[derive(Clone, Debug, Default)]
+pub struct Cable(Arc<Mutex<State>>);
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+enum State {
+    #[default]
+    Connected,
+    /// All datagrams are lost, in both directions.
+    Cut,
+    /// The process has ended. Its sockets leave the datagrams that arrive to the next process on the same port.
+    Removed,
+}
+
+impl Cable {
+    /// Routes the socket of an environment through this cable.
+    #[must_use]
+    pub fn attach(&self, environment: Environment) -> Environment {
+        let socket = Arc::new(CabledSocket { socket: environment.socket, cable: self.clone() });
+        Environment { socket, ..environment }
+    }
+
+    /// Sets whether all datagrams are lost.
+    pub fn set_cut(&self, is_cut: bool) {
+        let mut state = lock(&self.0);
+        if *state != State::Removed {
+            *state = if is_cut { State::Cut } else { State::Connected };
+        }
+    }
+
+    /// Disconnects the sockets permanently.
+    pub(super) fn remove(&self) {
+        *lock(&self.0) = State::Removed;
+    }
+
+    fn state(&self) -> State {
+        *lock(&self.0)
+    }
+}
+
+#[derive(Debug)]
+struct CabledSocket {
+    socket: Arc<dyn AsyncUdpSocket>,
+    cable: Cable,
+}
+
+impl AsyncUdpSocket for CabledSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Arc::clone(&self.socket).create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.cable.state() == State::Connected { self.socket.try_send(transmit) } else { Ok(()) }
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        while self.cable.state() != State::Removed {
+            let received = ready!(self.socket.poll_recv(context, buffers, meta))?;
+            if self.cable.state() == State::Connected {
+                return Poll::Ready(Ok(received));
+            }
+        }
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.socket.max_transmit_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.socket.max_receive_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.socket.may_fragment()
+    }
+}

@@ -1,0 +1,446 @@
+//! [`TestCluster`]: real nodes in the process of a test, and their faults.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::panic::resume_unwind;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep};
+
+use super::cable::Cable;
+use super::error::TestClusterError;
+use super::process::Process;
+use super::settings::Settings;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::primitives::lock;
+use crate::node::Caller;
+use crate::quic::{
+    Authority, BoxedMachine, Client, ClientConfig, DEFAULT_TIMEOUT, Environment, NodeBuilder, RaftNode,
+    RaftNodeError, WeakClient,
+};
+
+/// Maximum time for which a call waits for the nodes.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between two checks while it waits.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// A cluster of real nodes for a `#[tokio::test]`.
+///
+/// Each cluster has free ports on 127.0.0.1, a temporary directory and a certificate authority of its own, so tests can run in
+/// parallel. The nodes run on the runtime of the test, in real time. They stop when the cluster is dropped, unless they were
+/// [taken](Self::take).
+///
+/// [`stop`](Self::stop), [`crash`](Self::crash) and [`isolate`](Self::isolate) return when the remaining nodes have a Raft leader,
+/// unless they are no quorum. The clients of the cluster then no longer use their connections to the lost node, so the next write of
+/// the test does not end with an unknown outcome. After a crash or an isolation, partitions fail over about two seconds later.
+///
+/// # Panics
+///
+/// A method that takes a node ID panics if the cluster has no such node.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use rivven_cluster::KeyValue;
+/// use rivven_cluster::testing::TestCluster;
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut cluster = TestCluster::start(3, KeyValue::default).await?;
+/// let first = cluster.client(1).lock("report", Duration::from_secs(2)).await?;
+///
+/// // The holder is cut off, so its lease expires and the lock passes on.
+/// cluster.isolate(1).await?;
+/// let second = cluster.client(2).lock("report", Duration::from_secs(2)).await?;
+/// assert!(second.token() > first.token());
+/// cluster.client(2).put("owner", "2").await?;
+///
+/// // A node keeps its address and its data.
+/// cluster.heal();
+/// cluster.restart(3).await?;
+/// assert_eq!(cluster.client(3).get("owner").await?, Some("2".into()));
+/// # Ok(())
+/// # }
+/// ```
+pub struct TestCluster {
+    settings: Arc<Settings>,
+    new_machine: NewMachine,
+    /// The nodes that the test has neither stopped nor crashed.
+    processes: BTreeMap<u64, Process>,
+    isolated: BTreeSet<u64>,
+    /// A start in progress. It continues if the call that has begun it is cancelled.
+    starting: Option<(u64, JoinHandle<Result<Process, TestClusterError>>)>,
+    external_clients: Mutex<Vec<WeakClient>>,
+}
+
+impl TestCluster {
+    pub(super) fn new(settings: Settings, new_machine: NewMachine) -> TestCluster {
+        TestCluster {
+            settings: Arc::new(settings),
+            new_machine,
+            processes: BTreeMap::new(),
+            isolated: BTreeSet::new(),
+            starting: None,
+            external_clients: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn start_all(mut self) -> Result<TestCluster, TestClusterError> {
+        for id in Vec::from_iter(self.settings.ids()) {
+            self.launch(id, |_| ()).await?;
+        }
+        self.wait_ready().await?;
+        Ok(self)
+    }
+
+    /// Returns a node.
+    ///
+    /// # Panics
+    ///
+    /// If the test has stopped or crashed the node, or has [taken](Self::take) it.
+    #[must_use]
+    #[track_caller]
+    pub fn node(&self, id: u64) -> &RaftNode {
+        let Some(node) = &self.process(id).node else { panic!("node {id} was taken from the test cluster") };
+        node
+    }
+
+    /// Returns the [client](RaftNode::client) of a node. It is isolated, stopped and crashed together with that node.
+    ///
+    /// A node has a new client after each restart.
+    ///
+    /// # Panics
+    ///
+    /// If the test has stopped or crashed the node.
+    #[must_use]
+    #[track_caller]
+    pub fn client(&self, id: u64) -> &Client {
+        self.process(id).control.own_client()
+    }
+
+    /// Hands a node to an application that owns its node.
+    ///
+    /// The cluster can still stop, crash and isolate the node, and [`RaftNode::stopped`] then returns `Ok`. After a
+    /// [`restart`](Self::restart), take the new node. A node that was taken outlives the cluster.
+    ///
+    /// # Panics
+    ///
+    /// Like [`node`](Self::node).
+    #[must_use = "a node stops when it is dropped"]
+    #[track_caller]
+    pub fn take(&mut self, id: u64) -> RaftNode {
+        // This explains why the node is missing, if it is.
+        let _ = self.node(id);
+        self.processes.get_mut(&id).and_then(|process| process.node.take()).expect("the node is there")
+    }
+
+    /// Opens a client that belongs to no node, like that of another service. It has a certificate with the role `client`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its socket cannot be opened.
+    pub fn external_client(&self) -> Result<Client, TestClusterError> {
+        let addresses = self.settings.ids().map(|id| self.address(id)).collect();
+        let environment = Environment::system((Ipv4Addr::LOCALHOST, 0).into())?;
+        let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
+        let client = Client::open(&environment, &self.settings.credentials(Caller::Client)?, config)?;
+        lock(&self.external_clients).push(client.downgrade());
+        Ok(client)
+    }
+
+    /// Returns the address of a node.
+    #[must_use]
+    #[track_caller]
+    pub fn address(&self, id: u64) -> PeerName {
+        self.settings.address(id)
+    }
+
+    /// Returns the data directory of a node.
+    #[must_use]
+    #[track_caller]
+    pub fn data_dir(&self, id: u64) -> PathBuf {
+        self.assert_exists(id);
+        self.settings.data_dir(id)
+    }
+
+    /// Returns the authority that issues the certificates of this cluster, whose name is `test`.
+    #[must_use]
+    pub fn authority(&self) -> &Authority {
+        &self.settings.authority
+    }
+
+    /// Waits until the running nodes that are not isolated have a leader, and returns its ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails after 30 s.
+    pub async fn leader(&self) -> Result<u64, TestClusterError> {
+        let deadline = Deadline::start();
+        loop {
+            if let Some(leader) = self.agreed_leader() {
+                return Ok(leader);
+            }
+            let ids = Vec::from_iter(self.connected().map(|(id, _)| id.value()));
+            deadline.pause(format!("the connected nodes {ids:?} have no leader")).await?;
+        }
+    }
+
+    /// Waits until each node that is neither stopped, crashed nor isolated is [ready](crate::node::Health::ready), and can get partitions.
+    ///
+    /// # Errors
+    ///
+    /// Fails after 30 s, with the reason why a node is not ready, or at once if one has halted or its application has stopped it.
+    pub async fn wait_ready(&self) -> Result<(), TestClusterError> {
+        let deadline = Deadline::start();
+        for (&id, process) in self.processes.iter().filter(|(id, _)| !self.isolated.contains(id)) {
+            while let Some(obstacle) =
+                process.obstacle().await.map_err(|error| TestClusterError::Node { id, error })?
+            {
+                deadline.pause(format!("node {id} is not ready ({obstacle})")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Shuts a node and its clients down [gracefully](RaftNode::shutdown). Does nothing if the node is down.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the node had stopped by itself. Fails after 30 s without a leader.
+    pub async fn stop(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.stop_process(id).await?;
+        self.wait_for_failover(id).await
+    }
+
+    /// Ends a node and its clients as if their process were killed. Does nothing if the node is down.
+    ///
+    /// The other nodes get no notice, so the locks of the clients are held until their leases expire. The tasks of your
+    /// application keep running, and their calls fail with [`ClientError::Closed`](crate::ClientError::Closed). The files
+    /// lose nothing; a power loss needs the simulator. This waits up to 5 s for a call of the state machine that is in progress.
+    ///
+    /// # Errors
+    ///
+    /// Fails after 30 s without a leader.
+    pub async fn crash(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.kill_process(id).await?;
+        self.wait_for_failover(id).await
+    }
+
+    /// Starts a node again, with its address, its data and a new state machine. A node that runs is [stopped](Self::stop) first.
+    ///
+    /// This does not wait until the node is [ready](Self::wait_ready), because it may need other nodes that are still down.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node cannot start.
+    pub async fn restart(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.finish_start().await?;
+        if self.processes.get(&id).is_some_and(Process::is_running) {
+            self.stop(id).await?;
+        }
+        self.launch(id, |_| ()).await
+    }
+
+    /// Replaces the state machine for all later [restarts](Self::restart), as the deployment of another binary does.
+    pub fn deploy<S>(&mut self, state_machine: impl Fn(u64) -> S + Send + Sync + 'static)
+    where
+        S: StateMachine + Send + 'static,
+    {
+        self.new_machine = boxed(state_machine);
+    }
+
+    /// Drops all datagrams from and to a node and its clients, until [`heal`](Self::heal). That outlasts a restart.
+    ///
+    /// # Errors
+    ///
+    /// Fails after 30 s without a leader.
+    pub async fn isolate(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.assert_exists(id);
+        self.finish_start().await?;
+        self.isolated.insert(id);
+        if let Some(process) = self.processes.get(&id) {
+            process.cable.set_cut(true);
+        }
+        self.wait_for_failover(id).await
+    }
+
+    /// Ends the isolation of all nodes. They reconnect within a few seconds; [`wait_ready`](Self::wait_ready) waits for that.
+    pub fn heal(&mut self) {
+        self.isolated.clear();
+        for process in self.processes.values() {
+            process.cable.set_cut(false);
+        }
+    }
+
+    /// Shuts all nodes down gracefully, and waits until they have stopped.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if a node had stopped by itself. The other nodes are still shut down.
+    pub async fn shutdown(mut self) -> Result<(), TestClusterError> {
+        let mut result = self.finish_start().await;
+        // The clients need a quorum to release their locks.
+        let clients = self.processes.values().flat_map(|process| process.control.clients());
+        JoinSet::from_iter(clients.map(|client| async move { client.shutdown().await })).join_all().await;
+        for id in Vec::from_iter(self.processes.keys().copied()) {
+            result = result.and(self.stop_process(id).await);
+        }
+        result
+    }
+
+    /// Starts a node with settings that `adjust` changes. Kills its earlier process, if there is one.
+    #[doc(hidden)]
+    pub async fn launch(
+        &mut self,
+        id: u64,
+        adjust: impl FnOnce(&mut NodeBuilder),
+    ) -> Result<(), TestClusterError> {
+        self.kill_process(id).await?;
+        let mut builder = self.settings.node(id)?;
+        adjust(&mut builder);
+        let (settings, cable) = (Arc::clone(&self.settings), Cable::default());
+        cable.set_cut(self.isolated.contains(&id));
+        let new_machine = Arc::clone(&self.new_machine);
+        let start = move || Process::start(&settings, id, builder, new_machine(id), cable);
+        self.starting = Some((id, spawn_blocking(start)));
+        self.finish_start().await
+    }
+
+    async fn finish_start(&mut self) -> Result<(), TestClusterError> {
+        let Some((id, start)) = &mut self.starting else { return Ok(()) };
+        let (id, started) = (*id, start.await);
+        self.starting = None;
+        let process = match started {
+            Ok(started) => started?,
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            Err(_) => return Err(TestClusterError::Node { id, error: RaftNodeError::Cancelled }),
+        };
+        process.cable.set_cut(self.isolated.contains(&id));
+        self.processes.insert(id, process);
+        Ok(())
+    }
+
+    async fn stop_process(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.finish_start().await?;
+        let mut result = Ok(());
+        if let Some(process) = self.processes.get(&id) {
+            result = process.control.stop().await;
+        }
+        self.kill_process(id).await?;
+        result.map_err(|error| TestClusterError::Node { id, error })
+    }
+
+    async fn kill_process(&mut self, id: u64) -> Result<(), TestClusterError> {
+        self.assert_exists(id);
+        self.finish_start().await?;
+        if let Some(process) = self.processes.get(&id) {
+            process.kill().await;
+        }
+        self.processes.remove(&id);
+        Ok(())
+    }
+
+    /// Waits until the cluster can do without a node that is gone.
+    async fn wait_for_failover(&self, lost: u64) -> Result<(), TestClusterError> {
+        if self.has_quorum() {
+            self.leader().await?;
+        }
+        let mut clients = Vec::from_iter(lock(&self.external_clients).iter().filter_map(WeakClient::upgrade));
+        for (_, process) in self.connected() {
+            clients.extend(process.control.clients());
+        }
+        for client in clients {
+            client.forget(&self.address(lost));
+        }
+        Ok(())
+    }
+
+    /// Checks whether the connected nodes are a quorum, in the view of each one that knows the members.
+    fn has_quorum(&self) -> bool {
+        let ids: BTreeSet<NodeId> = self.connected().map(|(id, _)| id).collect();
+        let known = Vec::from_iter(
+            self.connected().filter_map(|(_, process)| process.watched.members.borrow().clone()),
+        );
+        !known.is_empty() && known.iter().all(|members| members.is_quorum(&ids))
+    }
+
+    /// Returns a leader that has committed an entry in its term, and that all connected members follow.
+    fn agreed_leader(&self) -> Option<u64> {
+        let (leader, _) = self.connected().find(|(id, process)| {
+            let leadership = *process.watched.leadership.borrow();
+            let Some(members) = process.watched.members.borrow().clone() else { return false };
+            let is_member = |other: NodeId, process: &Process| {
+                members.contains(other) && process.watched.members.borrow().is_some()
+            };
+            let connected =
+                Vec::from_iter(self.connected().filter(|(other, process)| is_member(*other, process)));
+            leadership.fencing_token().is_some()
+                && members.is_quorum(&connected.iter().map(|(other, _)| *other).collect())
+                && connected.iter().all(|(_, other)| other.watched.leadership.borrow().leader == Some(*id))
+        })?;
+        Some(leader.value())
+    }
+
+    /// Returns the nodes that run and are not isolated.
+    fn connected(&self) -> impl Iterator<Item = (NodeId, &Process)> {
+        let connected =
+            self.processes.iter().filter(|(id, process)| process.is_running() && !self.isolated.contains(id));
+        connected.filter_map(|(id, process)| Some((NodeId::new(*id)?, process)))
+    }
+
+    #[track_caller]
+    fn process(&self, id: u64) -> &Process {
+        self.assert_exists(id);
+        let Some(process) = self.processes.get(&id) else { panic!("node {id} is down: restart it first") };
+        process
+    }
+
+    #[track_caller]
+    fn assert_exists(&self, id: u64) {
+        self.settings.port(id);
+    }
+}
+
+impl fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestCluster")
+            .field("started", &self.processes.keys())
+            .field("isolated", &self.isolated)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Creates the state machine of the node with this ID.
+type NewMachine = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
+
+pub(super) fn boxed<S>(state_machine: impl Fn(u64) -> S + Send + Sync + 'static) -> NewMachine
+where
+    S: StateMachine + Send + 'static,
+{
+    Arc::new(move |id| BoxedMachine::new(state_machine(id)))
+}
+
+/// Limits the time of a loop that waits for the nodes.
+struct Deadline(Instant);
+
+impl Deadline {
+    fn start() -> Deadline {
+        Deadline(Instant::now() + TIMEOUT)
+    }
+
+    /// Waits until the next check. `what` describes the present state, for the error.
+    async fn pause(&self, what: String) -> Result<(), TestClusterError> {
+        if Instant::now() >= self.0 {
+            return Err(TestClusterError::Timeout { what, waited: TIMEOUT });
+        }
+        sleep(INTERVAL).await;
+        Ok(())
+    }
+}

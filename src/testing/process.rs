@@ -1,0 +1,115 @@
+//! One node of a test cluster, from its start to its end.
+
+use core::time::Duration;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::cable::Cable;
+use super::error::TestClusterError;
+use super::settings::Settings;
+use crate::base::id::NodeId;
+use crate::driver::Watched;
+use crate::node::protocol::request::NodeRequest;
+use crate::node::{Caller, Health};
+use crate::partition::metadata::NodeState;
+use crate::quic::{
+    BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OnEvent, OperatorSource, RaftNode,
+    RaftNodeError, SharedSettings,
+};
+
+pub(super) struct Process {
+    /// `None` if the application has taken it.
+    pub(super) node: Option<RaftNode>,
+    pub(super) control: NodeControl,
+    pub(super) watched: Watched,
+    pub(super) cable: Cable,
+    /// The ID of the node, if it hosts partitions.
+    hosts_partitions_as: Option<NodeId>,
+}
+
+impl Process {
+    /// Starts a node whose sockets, and those of its clients, are attached to `cable`. This blocks.
+    pub(super) fn start(
+        cluster: &Settings,
+        id: u64,
+        builder: NodeBuilder,
+        state_machine: BoxedMachine,
+        cable: Cable,
+    ) -> Result<Process, TestClusterError> {
+        let port = cluster.port(id);
+        // Datagrams that have arrived while a node was down are lost. At the first start, they save its peers a retransmission.
+        if builder.data_dir.exists() {
+            while port.socket.recv(&mut [0]).is_ok() {}
+        }
+        let (socket, address, attached) = (port.socket.try_clone()?, port.address, cable.clone());
+        let open_socket = Arc::new(move |bind: SocketAddr| {
+            let environment = if bind == address {
+                Environment::on(socket.try_clone()?)
+            } else {
+                Environment::system(bind)
+            };
+            Ok(attached.attach(environment?))
+        });
+        let hosts_partitions_as = builder.config.partitioning.as_ref().map(|_| builder.config.id);
+        // The nodes take turns, in case a request for votes arrives before the bootstrap. A recording could not replay this.
+        let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
+        let settings = NodeSettings {
+            open_socket,
+            first_election,
+            shared: Some(SharedSettings::default()),
+            ..builder.into()
+        };
+        let operator = OperatorSource::Given(cluster.credentials(Caller::Operator)?);
+        let directory = Some(Arc::clone(&cluster.directory));
+        let node = RaftNode::launch(settings, operator, directory, state_machine, OnEvent(|_| ()))
+            .map_err(|error| TestClusterError::Node { id, error })?;
+        Ok(Process {
+            control: node.control(),
+            watched: node.watched(),
+            node: Some(node),
+            cable,
+            hosts_partitions_as,
+        })
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        // The driver holds the sender.
+        self.watched.leadership.has_changed().is_ok()
+    }
+
+    /// Describes why the node is not ready. Fails if it has stopped.
+    pub(super) async fn obstacle(&self) -> Result<Option<String>, RaftNodeError> {
+        let reply = self.control.handle.request(Caller::Operator, NodeRequest::Health.into()).await;
+        match reply.as_ref().and_then(Health::of_reply) {
+            Some(Health { ready: Err(reason), .. }) => Ok(Some(reason.to_string())),
+            Some(_) => Ok(self.obstacle_to_partitions().await),
+            None if self.is_running() => Ok(Some("it does not answer".to_owned())),
+            None => Err(self.control.stopped().await.err().unwrap_or(RaftNodeError::Stopped)),
+        }
+    }
+
+    /// Describes why a new topic would leave this node out. A node without replicas is ready in spite of that.
+    async fn obstacle_to_partitions(&self) -> Option<String> {
+        let id = self.hosts_partitions_as?;
+        match self
+            .control
+            .own_client()
+            .metadata()
+            .await
+            .map(|(_, metadata)| metadata.node(id).map(|record| record.state))
+        {
+            Ok(Some(NodeState::Active)) => None,
+            Ok(Some(state)) => Some(format!("its state for partitions is {state:?}")),
+            Ok(None) => Some("it has not registered for partitions".to_owned()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    /// Ends the node and its clients without a word to the other nodes, and waits until it has released everything.
+    pub(super) async fn kill(&self) {
+        self.cable.remove();
+        self.control.kill();
+        // A node that had halted is dead all the same.
+        let _ = self.control.stopped().await;
+    }
+}

@@ -1,0 +1,113 @@
+//! What the nodes of a test cluster keep across restarts: their ports, their directories and their certificate authority.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::error::TestClusterError;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::primitives::to_u64;
+use crate::driver::is_clock_paused;
+use crate::node::{Caller, Config, Partitioning};
+use crate::partition::controller;
+use crate::quic::{Authority, Credentials, CredentialsError, Identity, NodeBuilder};
+use crate::raft::MEMBERS_MAX;
+
+/// Name of every test cluster. Each has its own certificate authority, so the nodes of two clusters never connect.
+const CLUSTER: &str = "test";
+
+/// Changes the configuration of a node.
+pub(super) type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;
+
+pub(super) struct Settings {
+    /// A port stays bound while its node is down, so that no other test gets it.
+    ports: BTreeMap<u64, Port>,
+    pub(super) directory: Arc<TempDir>,
+    pub(super) authority: Authority,
+    configure: Vec<Configure>,
+}
+
+pub(super) struct Port {
+    pub(super) socket: UdpSocket,
+    pub(super) address: SocketAddr,
+}
+
+impl Settings {
+    pub(super) fn new(nodes: u64, configure: Vec<Configure>) -> Result<Settings, TestClusterError> {
+        let limit = to_u64(MEMBERS_MAX);
+        if !(1..=limit).contains(&nodes) {
+            return Err(TestClusterError::Size { nodes, limit });
+        }
+        if is_clock_paused() {
+            return Err(TestClusterError::PausedClock);
+        }
+        let mut ports = BTreeMap::new();
+        for id in 1..=nodes {
+            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+            socket.set_nonblocking(true)?;
+            ports.insert(id, Port { address: socket.local_addr()?, socket });
+        }
+        let directory = Arc::new(TempDir::with_prefix("rivven-test-")?);
+        Ok(Settings { ports, directory, authority: Authority::generate(CLUSTER)?, configure })
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
+        self.ports.keys().copied()
+    }
+
+    #[track_caller]
+    pub(super) fn port(&self, id: u64) -> &Port {
+        let Some(port) = self.ports.get(&id) else {
+            panic!("there is no node {id}: the test cluster has nodes 1 to {}", self.ports.len())
+        };
+        port
+    }
+
+    #[track_caller]
+    pub(super) fn address(&self, id: u64) -> PeerName {
+        self.port(id).address.to_string().parse().expect("a socket address is a valid name")
+    }
+
+    pub(super) fn data_dir(&self, id: u64) -> PathBuf {
+        self.directory.path().join(format!("node-{id}"))
+    }
+
+    pub(super) fn credentials(&self, caller: Caller) -> Result<Credentials, CredentialsError> {
+        self.authority.issue(Identity { caller, cluster: CLUSTER.parse().expect("a valid name") })
+    }
+
+    /// Returns the settings with which a node starts.
+    pub(super) fn node(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
+        let (bind, node) = (self.port(id).address, NodeId::new(id).expect("there is no port 0"));
+        let peers = self.ids().filter(|peer| *peer != id).map(|peer| self.address(peer)).collect();
+        let mut config = Config::new(node, self.address(id), peers);
+        // Many unoptimized clusters share the cores of a test host. That must not cause elections.
+        config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2);
+        config.timing.heartbeat_interval = Duration::from_millis(100);
+        // There is no earlier cluster to wait for.
+        config.limits.founding_delay = Duration::ZERO;
+        config.partitioning =
+            Some(Partitioning { settings: controller_settings(), ..Partitioning::default() });
+        for configure in &self.configure {
+            configure(&mut config);
+        }
+        Ok(NodeBuilder::new(config, bind, self.data_dir(id), self.credentials(Caller::Node(node))?))
+    }
+}
+
+/// Returns settings with which a node registers at once, is fenced soon after a crash, and is never held back for restarting often.
+fn controller_settings() -> controller::Settings {
+    let (short, long) = (Duration::from_millis(100), Duration::from_secs(2));
+    controller::Settings {
+        beat_interval: short,
+        fence_delay: long,
+        silence_max: long,
+        unfence_hold: short,
+        unfence_hold_max: short,
+        ..controller::Settings::default()
+    }
+}
