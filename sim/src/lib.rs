@@ -3,6 +3,7 @@
 //! | To simulate | Use |
 //! |---|---|
 //! | a rivven cluster | the `rivven-sim` binary, or [`world::run`] |
+//! | your own program that embeds a node | [`Simulation`](application::Simulation), and its [chapter](guide::application) |
 //! | your own state machine on a rivven cluster | [`Application`](workload::app::Application) |
 //! | your own store | the [storage suite](storage::suite) |
 //! | your own sans-IO protocol | [`Protocol`](protocol::Protocol), and its [tutorial](guide::protocol) |
@@ -19,6 +20,7 @@
 //! | [`kit`] | any sans-IO protocol | none |
 //! | [`kit::quic`] | any program that uses quinn | `quic` |
 //! | [`cluster`] | complete rivven clusters | `cluster` |
+//! | [`application`] | any program that embeds a node | `cluster` |
 //! | [`components`] | single components of a node, in small and fast worlds | `cluster` |
 //! | the binary, and progress bars | | `cli` (default) |
 //!
@@ -33,6 +35,8 @@
 #[macro_use]
 mod printing;
 
+#[cfg(feature = "cluster")]
+pub mod application;
 #[cfg(feature = "cluster")]
 pub mod cluster;
 #[cfg(feature = "cluster")]

@@ -1,4 +1,5 @@
-//! The simulator's reference, its [protocol tutorial](self::protocol), and [complete examples](self::examples).
+//! The simulator's reference, its chapters on [applications](self::application) and [protocols](self::protocol), and
+//! [complete examples](self::examples).
 //!
 // The first definition of a link label wins, so these replace the page's relative paths.
 #![cfg_attr(not(doctest), doc = include_str!("rustdoc-links.txt"))]
@@ -7,6 +8,14 @@
 //! # Files in the repository
 //!
 //! Some links lead here, because their targets are source files that are not part of this crate's documentation.
+
+// Its code blocks are the files of one package, which `.ci/chapter` builds and runs.
+#[cfg(not(doctest))]
+#[expect(clippy::test_attr_in_doctest, reason = "its code blocks are no doctests")]
+pub mod application {
+    #![doc = include_str!("rustdoc-links.txt")]
+    #![doc = include_str!("application.md")]
+}
 
 pub mod protocol {
     #![cfg_attr(not(doctest), doc = include_str!("rustdoc-links.txt"))]

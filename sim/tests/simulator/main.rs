@@ -2,6 +2,7 @@
 //!
 //! `flight` is a separate program, because real time passes in it.
 
+mod application;
 mod cli;
 mod conformance;
 mod determinism;

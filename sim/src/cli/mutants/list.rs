@@ -66,7 +66,8 @@ pub(super) struct Mutant {
     /// `tests/`.
     #[serde(default)]
     pub(super) test: String,
-    /// Name of the test in `sim/tests/simulator/seeds.rs` that replays this bug. It must fail, too.
+    /// Name of the test in `sim/tests/simulator/seeds.rs` that replays this bug, or the path of another test of that program.
+    /// It must fail, too.
     #[serde(default)]
     pub(super) regression: Option<String>,
     /// Whether the bug must be found within ten seeds. If it is not, the simulator is broken.

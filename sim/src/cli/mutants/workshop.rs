@@ -431,7 +431,8 @@ impl SourceCopy {
 
     /// Runs a regression test of the simulator with the mutant.
     fn replay(&self, mutant: &Mutant, test: &str) -> Result<HuntResult, String> {
-        run_test(self.simulator_tests(), mutant, &format!("seeds::{test}"))
+        let path = if test.contains("::") { test.to_owned() } else { format!("seeds::{test}") };
+        run_test(self.simulator_tests(), mutant, &path)
     }
 }
 

@@ -1,0 +1,58 @@
+//! Finds the first step in which two runs of the same seed differ.
+
+use super::journal::{Outcome, name_of, seconds};
+
+/// Sources of nondeterminism that no seed controls.
+const CAUSES: &str = "\
+    Look there, and shortly before, for the iteration order of a `HashMap` or `HashSet`, `std::time`, an `Instant` that is logged or\n\
+    leaves its process, random numbers that do not come from `Host::random`, a thread, and a value that outlives a run.";
+/// Those that the seed controls under `tokio_unstable`.
+const CAUSES_IN_TOKIO: &str = "\
+    This build does not seed tokio, so a `select!` without `biased;` and a `watch` channel with several receivers are causes, too.\n\
+    To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
+
+/// Describes the first difference between two runs, with its host, its time and the likely causes.
+pub(super) fn describe(first: &Outcome, second: &Outcome) -> Option<String> {
+    let same = first.steps.iter().zip(&second.steps).take_while(|(one, other)| one == other).count();
+    // If one run has a step that the other one lacks, that is the earlier of the two.
+    let step = [first, second]
+        .into_iter()
+        .filter_map(|run| run.steps.get(same))
+        .min_by_key(|step| (step.at, step.actor));
+    let mut lines = Vec::new();
+    if let Some(step) = step {
+        lines.push(format!(
+            "Two runs first differ at {}, in a step of {}:",
+            seconds(step.at),
+            name_of(step.actor)
+        ));
+        let [ones, others] =
+            [first, second].map(|run| run.picture.lines(step.at * 1000, (step.at + 1) * 1000));
+        let same = ones.iter().zip(&others).take_while(|(one, other)| one == other).count();
+        match [ones.get(same), others.get(same)] {
+            [None, None] => lines.push(
+                "    it sends other datagrams, or its events are too long or too old to be shown".to_owned(),
+            ),
+            events => {
+                for (run, event) in ["one run:", "another:"].into_iter().zip(events) {
+                    lines.push(format!(
+                        "    {run:<8} {}",
+                        event.map_or("no further event", |event| event.trim_start())
+                    ));
+                }
+            }
+        }
+    } else if first.cause() != second.cause() || first.ended_at != second.ended_at {
+        let at = seconds(first.ended_at.min(second.ended_at));
+        lines.push(format!(
+            "Two runs have the same events, but only one of them ends or fails in this way at {at}."
+        ));
+    } else {
+        return None;
+    }
+    lines.push(CAUSES.to_owned());
+    if !cfg!(tokio_unstable) {
+        lines.push(CAUSES_IN_TOKIO.to_owned());
+    }
+    Some(lines.join("\n"))
+}

@@ -1,0 +1,99 @@
+//! Repeats and shrinks a run that has failed.
+
+use core::cell::RefCell;
+use core::time::Duration;
+
+use super::difference;
+use super::journal::{Cause, Outcome};
+use super::plan::Plan;
+use super::run::Runner;
+use crate::kit::search::shrink::shrink_any;
+
+/// Number of runs that measure how often a nondeterministic failure repeats, including the first.
+pub(super) const REPETITIONS: u64 = 10;
+/// Number of runs of each smaller plan, if the failure is nondeterministic.
+const ATTEMPTS: u64 = 3;
+/// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
+const SHRINKING_TIME: u64 = 1_000_000;
+/// Limits of the number of plans that it tries.
+const PLANS_MIN: u64 = 8;
+const PLANS_MAX: u64 = 60;
+
+/// What further runs have shown about a failure.
+pub(super) struct Explanation {
+    pub(super) original: Outcome,
+    /// A run with a smaller plan that fails in the same way.
+    pub(super) shrunk: Option<Outcome>,
+    pub(super) nondeterminism: Option<Nondeterminism>,
+}
+
+pub(super) struct Nondeterminism {
+    pub(super) difference: String,
+    /// Number of runs among [`REPETITIONS`] that have failed in the same way.
+    pub(super) failures: u64,
+}
+
+impl Explanation {
+    /// Explains a run by itself.
+    pub(super) fn of_one_run(original: Outcome) -> Explanation {
+        Explanation { original, shrunk: None, nondeterminism: None }
+    }
+
+    /// Explains the failure of a seed.
+    pub(super) fn of_seed(runner: &Runner, original: Outcome) -> Explanation {
+        // Each further run would leave another thread that spins.
+        if original.cause() == Some(&Cause::Watchdog) {
+            return Explanation::of_one_run(original);
+        }
+        let nondeterminism = repeat(runner, &original);
+        let shrunk = match nondeterminism.as_ref().map(|found| found.failures) {
+            None => shrink(runner, &original, 1),
+            Some(1) => None,
+            Some(_) => shrink(runner, &original, ATTEMPTS),
+        };
+        Explanation { original, shrunk, nondeterminism }
+    }
+}
+
+fn repeat(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
+    let second = runner.run_seed(original.plan.seed);
+    let difference = difference::describe(original, &second)?;
+    let further = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
+    let failures = [second]
+        .into_iter()
+        .chain(further)
+        .map(|run| u64::from(run.cause() == original.cause()))
+        .sum::<u64>();
+    Some(Nondeterminism { difference, failures: failures + 1 })
+}
+
+/// Returns the run of the smallest plan that fails like `original` in one of `attempts` runs.
+fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome> {
+    if original.plan.faults.is_empty() {
+        return None;
+    }
+    let smallest = RefCell::new(None);
+    let fails = |plan: &Plan| {
+        if *plan == original.plan {
+            return Some(((), reached(original)));
+        }
+        let outcome =
+            (0..attempts).map(|_| runner.run_plan(plan)).find(|run| run.cause() == original.cause())?;
+        let reached = reached(&outcome);
+        smallest.replace(Some(outcome));
+        Some(((), reached))
+    };
+    let plans = (SHRINKING_TIME / attempts / original.ended_at.max(1)).clamp(PLANS_MIN, PLANS_MAX);
+    shrink_any(&original.plan, (), plans, &fails);
+    smallest.take()
+}
+
+/// Returns the time in the plan at which the last fault of a run has begun.
+fn reached(outcome: &Outcome) -> Duration {
+    let begun = outcome
+        .plan
+        .faults
+        .iter()
+        .filter(|planned| outcome.faults.iter().any(|begun| begun.id == planned.id));
+    Duration::from_millis(begun.map(|window| window.begins).max().unwrap_or_default())
+}

@@ -1,0 +1,176 @@
+//! The result of a simulation: a [`Summary`], or a [`Failure`] with its text and its files.
+
+use core::fmt;
+use std::path::{Path, PathBuf};
+
+use super::explanation::{Explanation, REPETITIONS};
+use super::invocation::{Invocation, PLAN, SEED, quote};
+use super::journal::{Cause, Defect, Outcome, seconds};
+use super::plan::FIRST_SCRIPTED;
+use crate::kit::faults::Window;
+use crate::kit::report::{Caption, Verdict, html};
+
+/// The result of a simulation whose seeds have all passed.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    pub(super) nondeterminism: Option<String>,
+}
+
+impl Summary {
+    /// Describes where two runs of the first seed have differed, if they have.
+    #[must_use]
+    pub fn nondeterminism(&self) -> Option<&str> {
+        self.nondeterminism.as_deref()
+    }
+}
+
+/// A seed that has failed. `Display` and `Debug` print the complete explanation.
+#[derive(Clone)]
+pub struct Failure {
+    seed: u64,
+    trace_hash: u64,
+    plan: String,
+    timeline: Option<PathBuf>,
+    text: String,
+}
+
+/// Where the faults of a run have come from.
+pub(super) enum Source {
+    Seed,
+    /// The file that the environment names.
+    File(PathBuf),
+    /// [`Simulation::replay`](super::Simulation::replay).
+    Code,
+}
+
+impl Failure {
+    /// Formats an explanation, and writes its plan and its timeline.
+    pub(super) fn new(explanation: &Explanation, source: &Source, invocation: &Invocation) -> Failure {
+        let Explanation { original, shrunk, nondeterminism } = explanation;
+        let (shown, seed) = (shrunk.as_ref().unwrap_or(original), original.plan.seed);
+        let mut parts = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
+        if let Some(found) = nondeterminism {
+            let (failures, difference) = (found.failures, &found.difference);
+            parts.push(format!("The application is not deterministic: this failure occurs in {failures} of {REPETITIONS} runs.\n{difference}"));
+        }
+        if let Some(shrunk) = shrunk {
+            let (left, all) = (shrunk.plan.faults.len(), original.plan.faults.len());
+            parts.push(format!(
+                "With {left} of its {all} random faults, it fails {}",
+                describe(defect_of(shrunk))
+            ));
+        }
+        parts.push(list("Faults", shown.faults.iter().map(describe_fault)));
+        parts.push(list("Last events", shown.last_events.iter().cloned()));
+        if let Some(backtrace) = &defect_of(shown).backtrace {
+            parts.push(format!("Backtrace:\n{backtrace}"));
+        }
+
+        let with_plan =
+            |path: &Path| format!("{PLAN}={} {}", quote(&path.to_string_lossy()), invocation.command);
+        let (name, repeat) = match source {
+            Source::Seed => (format!("seed-{seed}"), format!("{SEED}={seed} {}", invocation.command)),
+            Source::File(path) => (format!("seed-{seed}-replay"), with_plan(path)),
+            Source::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
+        };
+        let (plan, trace_hash) = (shown.plan.to_text(), original.hash());
+        let mut lines = vec![format!("Repeat:     {repeat}")];
+        if matches!(source, Source::Seed) {
+            let saved = invocation.save(&format!("{name}.json"), &plan);
+            lines.push(format!(
+                "Run once:   {}",
+                saved.map_or_else(|error| error.to_string(), |path| with_plan(&path))
+            ));
+        }
+        let timeline = invocation
+            .save(&format!("{name}.html"), &html(&shown.picture, &caption(shown, invocation, repeat)));
+        lines.push(format!(
+            "Timeline:   {}",
+            timeline.as_ref().map_or_else(ToString::to_string, |path| path.display().to_string())
+        ));
+        lines.push(format!("Trace hash: {trace_hash:016x}"));
+        parts.push(lines.join("\n"));
+        Failure { seed, trace_hash, plan, timeline: timeline.ok(), text: parts.join("\n\n") }
+    }
+
+    /// Returns the seed.
+    #[must_use]
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns the hash of all events of the run. A deterministic application has the same one in each run of the seed.
+    #[must_use]
+    pub fn trace_hash(&self) -> u64 {
+        self.trace_hash
+    }
+
+    /// Returns the shrunk plan, for [`Simulation::replay`](super::Simulation::replay).
+    #[must_use]
+    pub fn plan(&self) -> &str {
+        &self.plan
+    }
+
+    /// Returns the path of the HTML timeline, unless it could not be written.
+    #[must_use]
+    pub fn timeline(&self) -> Option<&Path> {
+        self.timeline.as_deref()
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+// `unwrap` and a test that returns an error print `Debug`.
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+fn defect_of(outcome: &Outcome) -> &Defect {
+    outcome.defect.as_ref().expect("only runs that have failed are explained")
+}
+
+fn describe(defect: &Defect) -> String {
+    format!("at {}: {}", seconds(defect.at), defect.text.replace('\n', "\n    "))
+}
+
+fn describe_fault(window: &Window) -> String {
+    let ends = if window.ends == u64::MAX { "the end".to_owned() } else { seconds(window.ends) };
+    let origin = if window.id >= FIRST_SCRIPTED { " (scripted)" } else { "" };
+    format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), window.fault)
+}
+
+fn list(title: &str, lines: impl Iterator<Item = String>) -> String {
+    let lines = Vec::from_iter(lines);
+    if lines.is_empty() { format!("{title}: none") } else { format!("{title}:\n{}", lines.join("\n")) }
+}
+
+fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Caption {
+    let defect = defect_of(outcome);
+    let rule = match &defect.cause {
+        Cause::Rule(rule) => rule.to_string(),
+        Cause::Panic(_) => "panic".to_owned(),
+        Cause::Error => "error".to_owned(),
+        Cause::Deadline => "deadline".to_owned(),
+        Cause::Shutdown => "shutdown".to_owned(),
+        Cause::Watchdog => "watchdog".to_owned(),
+        Cause::Clock => "clock".to_owned(),
+    };
+    Caption {
+        title: format!("seed {} of {}", outcome.plan.seed, invocation.name),
+        command,
+        about: vec![format!(
+            "{} of simulated time; faults: {}",
+            seconds(outcome.ended_at),
+            outcome.faults.len()
+        )],
+        verdict: Some(Verdict { rule, text: defect.text.clone() }),
+    }
+}

@@ -1,0 +1,175 @@
+//! How the present test was started: its variables, the command that starts it again, and the directory for its files.
+#![expect(clippy::disallowed_methods, reason = "this is where a test meets its environment")]
+
+use core::ops::Range;
+use core::panic::Location;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io, thread};
+
+/// Variable that replaces the seeds of a test.
+pub(super) const SEED: &str = "RIVVEN_SEED";
+/// Variable with the path of a plan to replay.
+pub(super) const PLAN: &str = "RIVVEN_PLAN";
+
+pub(super) struct Invocation {
+    /// Name of the test, or of the program if this is no test.
+    pub(super) name: String,
+    pub(super) command: String,
+    directory: PathBuf,
+}
+
+impl Invocation {
+    /// Describes the present thread. `caller` is a place in the source of the test.
+    pub(super) fn current(caller: &Location<'_>) -> Invocation {
+        let program = env::current_exe().unwrap_or_default();
+        // libtest and nextest name the thread of a test after it.
+        let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
+        Invocation::new(&program, test, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
+    }
+
+    fn new(program: &Path, test: Option<String>, package: Option<String>, source: &Path) -> Invocation {
+        let stem = program.file_stem().unwrap_or_default().to_string_lossy();
+        let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
+        // Cargo puts a test program into `target/PROFILE/deps`, and that of an example into `target/PROFILE/examples`.
+        let parent =
+            program.parent().filter(|parent| parent.ends_with("deps") || parent.ends_with("examples"));
+        let profile = parent.and_then(Path::parent);
+        let command = match (&test, profile, package) {
+            (Some(test), Some(profile), Some(package)) => {
+                let (profile, target) = (profile_flag(profile), target_flag(target, source));
+                format!(
+                    "cargo test -p {package}{profile}{target} -- --include-ignored --exact {}",
+                    quote(test)
+                )
+            }
+            (Some(test), ..) => {
+                format!("{} --include-ignored --exact {}", quote(&program.to_string_lossy()), quote(test))
+            }
+            (None, ..) => quote(&program.to_string_lossy()),
+        };
+        let name = test.unwrap_or_else(|| target.to_owned());
+        let root = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
+        let file_name = name
+            .replace("::", ".")
+            .replace(|letter: char| !letter.is_alphanumeric() && !"._".contains(letter), "_");
+        Invocation { directory: root.join("rivven-sim").join(target).join(file_name), name, command }
+    }
+
+    /// Writes a file about a failure, and returns its path.
+    pub(super) fn save(&self, name: &str, text: &str) -> io::Result<PathBuf> {
+        let path = self.directory.join(name);
+        let written = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));
+        written.map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
+        })?;
+        Ok(path)
+    }
+}
+
+fn profile_flag(directory: &Path) -> String {
+    match &*directory.file_name().unwrap_or_default().to_string_lossy() {
+        "debug" => String::new(),
+        "release" => " --release".to_owned(),
+        profile => format!(" --profile {profile}"),
+    }
+}
+
+/// Returns the flag that selects a target, if the path of its source shows its kind. Cargo replaces hyphens in the name of a program.
+fn target_flag(target: &str, source: &Path) -> String {
+    let names =
+        Vec::from_iter(source.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));
+    let flag = names.windows(2).find_map(|pair| match pair {
+        [kind, name] if kind == "tests" && name.replace('-', "_") == target => {
+            Some(format!(" --test {name}"))
+        }
+        [kind, name] if kind == "examples" && name.replace('-', "_") == target => {
+            Some(format!(" --example {name}"))
+        }
+        _ => None,
+    });
+    flag.unwrap_or_default()
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+pub(super) fn quote(word: &str) -> String {
+    let is_plain = word.chars().all(|letter| letter.is_alphanumeric() || "_-./:".contains(letter));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}
+
+/// Returns the seeds that the environment selects.
+///
+/// # Panics
+///
+/// If the variable is neither a number nor a range.
+pub(super) fn selected_seeds() -> Option<Range<u64>> {
+    let text = env::var_os(SEED).filter(|text| !text.is_empty())?.to_string_lossy().into_owned();
+    let seeds = parse_seeds(text.trim()).filter(|seeds| !seeds.is_empty());
+    Some(seeds.unwrap_or_else(|| {
+        panic!("{SEED} is {text:?}, but must be a seed such as 17, or a range such as 0..1000")
+    }))
+}
+
+fn parse_seeds(text: &str) -> Option<Range<u64>> {
+    if let Some((first, last)) = text.split_once("..=") {
+        return Some(first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?);
+    }
+    if let Some((first, end)) = text.split_once("..") {
+        return Some(first.parse().ok()?..end.parse().ok()?);
+    }
+    let seed: u64 = text.parse().ok()?;
+    Some(seed..seed.checked_add(1)?)
+}
+
+/// Returns the path and the text of the plan that the environment selects.
+///
+/// # Panics
+///
+/// If the file cannot be read.
+pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
+    let path = PathBuf::from(env::var_os(PLAN).filter(|path| !path.is_empty())?);
+    let text = fs::read_to_string(&path).unwrap_or_else(|error| {
+        panic!(
+            "cannot read {}, which {PLAN} names relative to the directory of the package: {error}",
+            path.display()
+        )
+    });
+    Some((path, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_names_the_package_the_profile_and_the_target() {
+        for (program, source, flags) in [
+            ("/w/target/debug/deps/my_test-01ab", "shop/tests/my-test.rs", " --test my-test"),
+            ("/w/target/release/deps/chaos-01ab", "tests/chaos/orders.rs", " --release --test chaos"),
+            ("/w/target/full/examples/jobs-01ab", "examples/jobs.rs", " --profile full --example jobs"),
+            ("/w/target/debug/deps/shop-01ab", "src/tests/orders.rs", ""),
+        ] {
+            let invocation = Invocation::new(
+                Path::new(program),
+                Some("a::b".into()),
+                Some("shop".into()),
+                Path::new(source),
+            );
+            assert_eq!(
+                invocation.command,
+                format!("cargo test -p shop{flags} -- --include-ignored --exact a::b")
+            );
+            assert!(
+                invocation.directory.starts_with("/w/target/rivven-sim")
+                    && invocation.directory.ends_with("a.b")
+            );
+        }
+        let program = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
+        assert_eq!(program.command, "'/it'\\''s mine/soak'");
+    }
+
+    #[test]
+    fn seeds_are_a_number_or_a_range() {
+        let parsed = ["17", "5..9", "5..=9", "5-9", "..9"].map(parse_seeds);
+        assert_eq!(parsed, [Some(17..18), Some(5..9), Some(5..10), None, None]);
+    }
+}

@@ -1,0 +1,132 @@
+//! A simulated process: a tokio runtime that runs only when the scheduler steps it.
+
+use core::cell::Cell;
+use core::pin::Pin;
+use core::time::Duration;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rivven_cluster::rng::Seed;
+use tokio::runtime::{Builder, EnterGuard, Runtime};
+use tokio::task::{JoinHandle, LocalSet};
+use tokio::time::{Instant, advance, sleep_until};
+
+use super::hooks::catch_panics;
+use super::journal::{Cause, Journal, name_of};
+use crate::kit::report::Lane;
+
+/// The `main` function of a process.
+pub(super) type Main = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
+
+/// How `main` has returned.
+pub(super) enum Exit {
+    Success,
+    /// An error, with its sources.
+    Error(String),
+}
+
+pub(super) struct Process {
+    lane: Lane,
+    journal: Arc<Journal>,
+    runtime: Runtime,
+    tasks: LocalSet,
+    main: JoinHandle<()>,
+    exit: Rc<Cell<Option<Exit>>>,
+    /// Simulated time of the start in milliseconds, and what the clock of the runtime showed then.
+    started: u64,
+    origin: Instant,
+}
+
+impl Process {
+    pub(super) fn start(lane: Lane, journal: &Arc<Journal>, seed: Seed, main: Main) -> Process {
+        let (mut builder, shared) = (Builder::new_current_thread(), Arc::clone(journal));
+        // A task of `spawn_blocking` runs on another thread, and takes no simulated time.
+        builder.enable_time().start_paused(true).on_thread_start(move || catch_panics(&shared));
+        seed_runtime(&mut builder, seed);
+        let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
+        let (tasks, exit) = (LocalSet::new(), Rc::new(Cell::new(None)));
+        let (origin, main) = {
+            let (_inside, exit) = (runtime.enter(), Rc::clone(&exit));
+            let main = async move {
+                exit.set(Some(
+                    main.await.map_or_else(|error| Exit::Error(describe(&*error)), |()| Exit::Success),
+                ))
+            };
+            (Instant::now(), tasks.spawn_local(main))
+        };
+        Process {
+            lane,
+            journal: Arc::clone(journal),
+            runtime,
+            tasks,
+            main,
+            exit,
+            started: journal.now(),
+            origin,
+        }
+    }
+
+    /// Runs the tasks at the time `now`, until all of them wait. Returns how `main` has ended, if it has.
+    pub(super) fn step(&self, now: u64) -> Option<Exit> {
+        let begins = self.origin + Duration::from_millis(now - self.started);
+        let ends = begins + Duration::from_millis(1);
+        let millisecond = async {
+            let paused = begins.saturating_duration_since(Instant::now());
+            if !paused.is_zero() {
+                advance(paused).await;
+            }
+            // tokio advances a paused clock when no task can run. The tasks that then wake up run in the next step.
+            sleep_until(ends).await;
+            Instant::now()
+        };
+        let reached =
+            self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(millisecond)));
+        if reached != ends {
+            let text = format!(
+                "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
+                name_of(self.lane)
+            );
+            self.journal.fail(Cause::Clock, text);
+        }
+        let exit = self.exit.take();
+        if exit.is_none() && self.main.is_finished() {
+            // The panic hook has reported this already, unless it was `resume_unwind`.
+            self.journal.fail(Cause::Panic(String::new()), format!("{} panicked", name_of(self.lane)));
+        }
+        exit
+    }
+
+    /// Makes this the current runtime, without running its tasks.
+    pub(super) fn enter(&self) -> EnterGuard<'_> {
+        self.runtime.enter()
+    }
+
+    /// Drops all tasks.
+    pub(super) fn end(self) {
+        let inside = self.runtime.enter();
+        drop(self.tasks);
+        drop(inside);
+        self.runtime.shutdown_background();
+    }
+}
+
+/// Seeds the choices of `select!`, and the order in which a `watch` channel wakes its receivers.
+#[cfg(tokio_unstable)]
+fn seed_runtime(builder: &mut Builder, seed: Seed) {
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.stream("tokio", 0).draw().to_le_bytes()));
+}
+
+/// Stable tokio takes its random numbers from the operating system.
+#[cfg(not(tokio_unstable))]
+fn seed_runtime(_builder: &mut Builder, _seed: Seed) {}
+
+fn describe(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for source in core::iter::successors(error.source(), |error| (*error).source()).map(ToString::to_string) {
+        if !text.contains(&source) {
+            text = format!("{text}: {source}");
+        }
+    }
+    text
+}

@@ -1,0 +1,151 @@
+//! [`Resource`]: a model of an external system.
+
+use core::fmt::{self, Debug};
+use core::panic::Location;
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::primitives::lock;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::calls::Calls;
+use super::journal::{name_of, seconds};
+use crate::kit::report::{Lane, brief};
+
+/// Time for which a call waits for its answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A model of a system outside the cluster, such as a database. [`World::resource`](super::World::resource) creates it.
+///
+/// The model is an ordinary value, which never crashes. The application reaches it over the simulated network, with
+/// [`call`](Self::call). The other methods are for the test, and bypass the network. An assertion in a call fails the test.
+/// The model may be dropped only after the run, so a check in its destructor does not.
+///
+/// Clones refer to the same model.
+pub struct Resource<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    name: &'static str,
+    model: Mutex<T>,
+    has_changed: Notify,
+    calls: Calls,
+}
+
+/// The error of a [call](Resource::call) that was not answered within 2 s. The call may have run, and may still run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{resource} has not answered within {} s, so the outcome of the call is unknown", TIMEOUT.as_secs())]
+#[non_exhaustive]
+pub struct NoAnswer {
+    /// Name of the resource.
+    pub resource: &'static str,
+}
+
+impl From<NoAnswer> for std::io::Error {
+    fn from(error: NoAnswer) -> std::io::Error {
+        std::io::Error::new(std::io::ErrorKind::TimedOut, error)
+    }
+}
+
+impl<T: Send + 'static> Resource<T> {
+    pub(super) fn new(name: &'static str, model: T, calls: Calls) -> Resource<T> {
+        Resource(Arc::new(Shared { name, model: Mutex::new(model), has_changed: Notify::new(), calls }))
+    }
+
+    /// Sends a function over the network, runs it on the model, and returns its result.
+    ///
+    /// The faults of the caller's host apply in both directions, except partitions between hosts. Like a request on a TCP
+    /// connection, a call runs at most once. But it can be up to 30 s late, and later if its host is paused: after its timeout, after its future was dropped, after
+    /// its process has crashed, and after later calls. The timeline shows each call with its result.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NoAnswer`] after 2 s.
+    #[track_caller]
+    pub fn call<F, R>(&self, call: F) -> impl Future<Output = Result<R, NoAnswer>> + Send + use<T, F, R>
+    where
+        F: FnOnce(&mut T) -> R + Send + 'static,
+        R: Debug + Send + 'static,
+    {
+        let (resource, place) = (self.clone(), Location::caller());
+        async move {
+            let deadline = Instant::now() + TIMEOUT;
+            if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, place)).await {
+                return Ok(result);
+            }
+            // The caller must not learn earlier that a message is lost.
+            sleep_until(deadline).await;
+            Err(NoAnswer { resource: resource.0.name })
+        }
+    }
+
+    /// Reads the model.
+    pub fn inspect<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&lock(&self.0.model))
+    }
+
+    /// Changes the model at once. A program can use this to record for the test what it has seen.
+    pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
+        let result = change(&mut lock(&self.0.model));
+        self.0.has_changed.notify_waiters();
+        result
+    }
+
+    /// Waits until `find` returns something for the model. It is called now, and in each millisecond in which the model changes.
+    ///
+    /// If that never happens, the test fails at its [deadline](super::Simulation::deadline), and names this call.
+    #[track_caller]
+    pub fn wait_for<R>(&self, mut find: impl FnMut(&T) -> Option<R>) -> impl Future<Output = R> {
+        let place = Location::caller();
+        async move {
+            let journal = &self.0.calls.journal;
+            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(place));
+            loop {
+                let changed = self.0.has_changed.notified();
+                match self.inspect(&mut find) {
+                    Some(found) => return found,
+                    None => changed.await,
+                }
+            }
+        }
+    }
+
+    fn send<R>(
+        &self,
+        call: impl FnOnce(&mut T) -> R + Send + 'static,
+        place: &Location<'_>,
+    ) -> oneshot::Receiver<R>
+    where
+        R: Debug + Send + 'static,
+    {
+        let (Shared { name, calls, .. }, resource) = (&*self.0, self.clone());
+        let (caller, lane) = (calls.journal.actor().unwrap_or(Lane::Test), Lane::Resource(name));
+        let (answer, answered) = oneshot::channel();
+        let run = move || {
+            let result = resource.update(call);
+            let text = format!("answer: {}", brief(&result));
+            resource.0.calls.send(
+                lane,
+                caller,
+                text.clone(),
+                text,
+                Box::new(move || drop(answer.send(result))),
+            );
+        };
+        let arrival = format!("call from {}, sent at {}", name_of(caller), seconds(calls.journal.now()));
+        calls.send(caller, lane, format!("call of {name} at {place}"), arrival, Box::new(run));
+        answered
+    }
+}
+
+impl<T> Clone for Resource<T> {
+    fn clone(&self) -> Resource<T> {
+        Resource(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Debug for Resource<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resource").field("name", &self.0.name).finish_non_exhaustive()
+    }
+}

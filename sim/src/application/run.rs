@@ -1,0 +1,90 @@
+//! Starts a run on a thread of its own, and watches it.
+
+use core::time::Duration;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+
+use super::hooks::{catch_panics, collect_events};
+use super::journal::{Cause, Journal, Outcome, name_of};
+use super::plan::Plan;
+use super::scheduler::{Scheduler, Test};
+use super::settings::Settings;
+use crate::kit::runtime::panics::caught;
+
+/// Size of the stack of a run. The state machine and futures without optimization share it.
+const STACK_BYTES: usize = 64 * 1024 * 1024;
+/// Number of checks without progress after which the watchdog gives up. Unlike a single timeout, they outlast a suspended machine.
+const CHECKS: u32 = 20;
+
+/// A test with its settings.
+pub(super) struct Runner {
+    pub(super) settings: Settings,
+    pub(super) test: Test,
+}
+
+impl Runner {
+    /// Runs a seed, and draws its random faults.
+    pub(super) fn run_seed(&self, seed: u64) -> Outcome {
+        self.run(Plan::empty(seed, self.settings.hosts), true)
+    }
+
+    /// Runs a seed with the random faults of a plan.
+    pub(super) fn run_plan(&self, plan: &Plan) -> Outcome {
+        self.run(plan.clone(), false)
+    }
+
+    fn run(&self, plan: Plan, draws: bool) -> Outcome {
+        let thread = thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
+        let (journal, (done, outcomes)) = (Arc::new(Journal::new(plan)), mpsc::channel());
+        let (settings, test, shared) = (self.settings.clone(), Arc::clone(&self.test), Arc::clone(&journal));
+        let work = move || {
+            catch_panics(&shared);
+            let _events = collect_events();
+            let mut scheduler = None;
+            // An invalid configuration ends up here.
+            let run = || scheduler.insert(Scheduler::new(&settings, &test, Arc::clone(&shared), draws)).run();
+            if let Err(text) = caught(run) {
+                shared.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
+            }
+            if let Some(outcome) = shared.conclude() {
+                let _ = done.send(outcome);
+            }
+            if let Some(scheduler) = scheduler {
+                scheduler.tear_down();
+            }
+        };
+        // A thread that hangs cannot be joined, so this one is detached. The channel closes when it has ended.
+        thread.spawn(work).expect("the system can start a thread for the run");
+        watch(&journal, &outcomes, self.settings.watchdog)
+    }
+}
+
+/// Waits until a run has ended, or has made no progress for `limit`.
+fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Outcome {
+    let (mut outcome, mut progress, mut idle_checks) = (None, 0, 0);
+    while idle_checks < CHECKS {
+        match outcomes.recv_timeout(limit / CHECKS) {
+            Ok(concluded) => outcome = Some(concluded),
+            Err(RecvTimeoutError::Timeout) => {
+                let before = core::mem::replace(&mut progress, journal.progress());
+                idle_checks = if before == progress { idle_checks + 1 } else { 0 };
+            }
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+    }
+    if let Some(outcome) = outcome {
+        return outcome;
+    }
+    let culprit = journal
+        .actor()
+        .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", name_of(actor)));
+    let text = format!(
+        "{culprit} has kept simulated time from advancing for {limit:?} of real time.\n\
+         Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
+         A closure in `spawn_blocking` that does not end has the same effect.\n\
+         If it only computes for that long, raise `Simulation::watchdog`."
+    );
+    journal.fail(Cause::Watchdog, text);
+    journal.conclude().or_else(|| outcomes.recv().ok()).expect("one of the two threads concludes the run")
+}

@@ -1,0 +1,85 @@
+//! The faults of a run that are active or still to come, whether scripted or random. Times are in milliseconds.
+
+use std::collections::BTreeMap;
+
+use super::plan::FIRST_SCRIPTED;
+use crate::kit::faults::{Fault, Window};
+
+/// Longest time for which a random pause waits for a call of a resource.
+const PATIENCE: u64 = 1000;
+
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// By start and ID.
+    pending: BTreeMap<(u64, u64), Window>,
+    active: Vec<Window>,
+    /// Number of scripted faults so far.
+    scripted: u64,
+}
+
+impl Schedule {
+    pub(super) fn add(&mut self, window: Window) {
+        self.pending.insert((window.begins, window.id), window);
+    }
+
+    /// Adds a scripted fault. One that `ends` at `u64::MAX` lasts until it is [ended](Self::end).
+    pub(super) fn add_scripted(&mut self, begins: u64, ends: u64, fault: Fault) {
+        self.add(Window { id: FIRST_SCRIPTED + self.scripted, begins, ends, fault });
+        self.scripted += 1;
+    }
+
+    /// Ends the chosen faults at `now`. Those that begin later are dropped.
+    pub(super) fn end(&mut self, now: u64, is_chosen: impl Fn(&Window) -> bool) {
+        self.pending.retain(|_, window| window.begins <= now || !is_chosen(window));
+        for window in self.pending.values_mut().chain(&mut self.active).filter(|window| is_chosen(window)) {
+            window.ends = window.ends.min(now);
+        }
+    }
+
+    /// Returns the next fault that begins (`true`) or ends (`false`) by `now`.
+    pub(super) fn next_switch(&mut self, now: u64) -> Option<(Window, bool)> {
+        if let Some(place) = self.active.iter().position(|window| window.ends <= now) {
+            return Some((self.active.remove(place), false));
+        }
+        let window = self.pending.first_entry().filter(|first| first.get().begins <= now)?.remove();
+        self.active.push(window.clone());
+        Some((window, true))
+    }
+
+    pub(super) fn active(&self) -> &[Window] {
+        &self.active
+    }
+
+    /// Returns the pauses of a host that have begun.
+    pub(super) fn pauses(&self, host: u64) -> impl Iterator<Item = &Window> {
+        self.active.iter().filter(move |window| window.fault == Fault::Pause { node: host })
+    }
+
+    /// Checks whether a host gets no step at `now`.
+    ///
+    /// A pause does the most harm after a process has checked its lock, and before its call has left. So a random one waits until
+    /// the host `has_call`, but not for long.
+    pub(super) fn is_paused(&self, host: u64, now: u64, has_call: bool) -> bool {
+        self.pauses(host).any(|pause| {
+            let patience = PATIENCE.min((pause.ends - pause.begins) / 4);
+            has_call || pause.id >= FIRST_SCRIPTED || now >= pause.begins + patience
+        })
+    }
+
+    /// Checks whether a crash keeps a host from starting its process.
+    pub(super) fn is_down(&self, host: u64) -> bool {
+        self.active.iter().any(|window| crashes(&window.fault) == Some(host))
+    }
+}
+
+/// Returns the host whose process ends when this fault begins.
+pub(super) fn crashes(fault: &Fault) -> Option<u64> {
+    let is_crash = matches!(
+        fault,
+        Fault::Restart { .. }
+            | Fault::PowerLoss { .. }
+            | Fault::TornWrites { .. }
+            | Fault::ReorderedWrites { .. }
+    );
+    fault.target().filter(|_| is_crash)
+}

@@ -1,0 +1,98 @@
+//! The settings of a simulation, and the configuration of its nodes in one run.
+
+use core::time::Duration;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use rivven_cluster::node::{Config, Limits, Partitioning};
+use rivven_cluster::primitives::saturating_u64;
+use rivven_cluster::rng::Seed;
+
+use crate::cluster::scenario::shape::{Shape, Store};
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Names;
+use crate::kit::runtime::choice::pick;
+
+/// Changes the configuration of a node.
+pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
+
+/// What all runs of a test have in common.
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) hosts: u64,
+    pub(super) configure: Vec<Configure>,
+    /// Simulated time in which the test must end, without the time of its random faults.
+    pub(super) deadline: Duration,
+    /// Real time in which a step must end.
+    pub(super) watchdog: Duration,
+}
+
+impl Settings {
+    /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
+    pub(super) fn faults_max(&self) -> u64 {
+        millis(self.deadline).saturating_mul(10)
+    }
+
+    /// Returns the configuration of the node on a host.
+    ///
+    /// # Panics
+    ///
+    /// If the test has made it invalid.
+    pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
+        let name = |host| Names::default().own(host).name();
+        let peers = (1..=self.hosts).filter(|peer| *peer != host).map(name).collect();
+        let mut initial = Config::new(node_id(host), name(host), peers);
+        // With the defaults, no test would be long enough for a snapshot.
+        let (mut stream, defaults) = (seed.stream("limits", 0), Limits::default());
+        initial.limits.snapshot_entries = *pick(&mut stream, &[20, 200, defaults.snapshot_entries]);
+        initial.limits.retained_entries = *pick(&mut stream, &[0, 20, defaults.retained_entries]);
+        // There is no earlier cluster to wait for.
+        initial.limits.founding_delay = Duration::ZERO;
+        initial.partitioning = Some(Partitioning::default());
+        let mut config = initial.clone();
+        for configure in &self.configure {
+            configure(&mut config);
+        }
+        assert!(
+            (config.id, &config.address, &config.peers, &config.gossip)
+                == (initial.id, &initial.address, &initial.peers, &None),
+            "`Simulation::configure` must not change `id`, `address`, `peers` or `gossip`"
+        );
+        if let Err(error) = config.validate() {
+            panic!("the configuration of node {host} is invalid: {error}");
+        }
+        config
+    }
+
+    /// Returns the latencies of the hardware, and the timing that the checkers can rely on.
+    pub(super) fn shape(&self, seed: Seed) -> Shape {
+        let timings = Vec::from_iter((1..=self.hosts).map(|host| self.config(seed, host).timing));
+        let timings = || timings.iter();
+        Shape {
+            nodes: self.hosts,
+            election_min: millis(
+                timings().map(|timing| timing.election_timeout.start).min().unwrap_or_default(),
+            ),
+            election_max: millis(
+                timings().map(|timing| timing.election_timeout.end).max().unwrap_or_default(),
+            ),
+            heartbeat: millis(timings().map(|timing| timing.heartbeat_interval).min().unwrap_or_default())
+                .max(1),
+            message_micros: (200, 3000),
+            write_micros: (500, 4000),
+            slow_write_in: 50,
+            slow_write: 30,
+            store: Store::Segments,
+            ..Shape::default()
+        }
+    }
+}
+
+/// Returns the IP address of a host. The test and the resources are on host 0.
+pub(super) fn ip_address(host: u64) -> IpAddr {
+    Ipv4Addr::new(10, 1, 0, u8::try_from(host).unwrap_or(u8::MAX)).into()
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    saturating_u64(duration.as_millis())
+}
