@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [format, quick, processes, seeds, lint, simulations, sweeps, canaries, package]
+        stage: [format, quick, processes, seeds, lint, simulations, sweeps, canaries, package, chapter]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
