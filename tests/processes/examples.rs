@@ -196,7 +196,10 @@ fn jobs_retries_a_failed_job_with_a_timer() {
     let output =
         Command::new(Path::new(BINARY).with_file_name("examples/jobs")).output().expect("it is built");
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("after 1s, it takes job"), "{output:?}");
+    assert!(
+        output.status.success() && text.contains("after 1s, it takes `peel potatoes` again"),
+        "{output:?}"
+    );
 }
 
 #[test]
