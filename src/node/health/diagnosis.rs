@@ -200,7 +200,8 @@ impl Symptoms {
         if self.connected.min(self.silent) >= PATIENCE_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
-        let is_heard = self.silent < PATIENCE_REVIEWS;
+        // The last messages of a peer that stops can arrive shortly after the connection to it has ended.
+        let is_heard = self.silent < PATIENCE_REVIEWS.min(self.disconnected.saturating_sub(QUIET_REVIEWS));
         let is_needed = is_heard || cx.membership().is_some_and(|members| members.contains(node));
         if self.disconnected < PATIENCE_REVIEWS || !is_needed {
             return None;
@@ -239,5 +240,44 @@ impl Part for Diagnosis {
         for symptoms in self.peers.values_mut() {
             symptoms.lacks = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::machine::Machine;
+    use crate::node::tests::{formed, hear, id, settle, start};
+    use crate::node::{Input, LinkState, Output};
+    use crate::raft::{Body, Position, Verdict};
+
+    /// Returns `is_heard` of each problem that a node reports about a peer to which it has lost its connection.
+    fn reports(is_heard_in_review: impl Fn(u32) -> bool) -> Vec<bool> {
+        let (mut node, mut reports) = (start(formed(), Instant::ORIGIN), Vec::new());
+        for state in [LinkState::Up { node: id(2) }, LinkState::Down { reason: "closed".to_owned() }] {
+            node.handle(node.cx.now, Input::Link { name: "node2:9093".parse().unwrap(), state });
+        }
+        for review in 0..2 * PATIENCE_REVIEWS {
+            if is_heard_in_review(review) {
+                let refusal = Verdict { granted: false, commit: Position::default() };
+                hear(&mut node, 1, Body::PreVoteResponse(refusal));
+            }
+            let until = node.cx.now + node.cx.election_timeout();
+            while node.cx.now < until {
+                node.handle_timeout(node.deadline().unwrap().min(until));
+                for output in settle(&mut node) {
+                    if let Output::Event(Event::Problem(Problem::Unreachable { is_heard, .. })) = output {
+                        reports.push(is_heard);
+                    }
+                }
+            }
+        }
+        reports
+    }
+
+    #[test]
+    fn only_a_peer_that_keeps_sending_puts_the_blame_on_the_firewall() {
+        assert_eq!(reports(|review| review < 2), [false]);
+        assert_eq!(reports(|_| true), [true]);
     }
 }
