@@ -80,9 +80,8 @@ mod snapshots;
 mod time;
 mod upgrades;
 
-use core::time::Duration;
-
 use core::fmt;
+use core::time::Duration;
 
 use self::context::Context;
 use self::context::work::Work;

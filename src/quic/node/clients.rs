@@ -101,8 +101,7 @@ impl Clients {
 
     /// Returns the work that shuts all clients down, and tells the node to follow as soon as they are closed.
     pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
-        lock(&self.others).is_final = true;
-        let all = ClosedOnDrop(self.all());
+        let all = self.seal();
         async move {
             let drains = all.clients().map(|client| async move { client.drain_and_close().await });
             let endpoints = drains.collect::<JoinSet<_>>().join_all().await;
@@ -111,6 +110,17 @@ impl Clients {
                 endpoint.release().await;
             }
         }
+    }
+
+    /// Closes all clients at once.
+    pub(super) fn close(&self) {
+        drop(self.seal());
+    }
+
+    /// Refuses further clients, and returns the existing ones.
+    fn seal(&self) -> ClosedOnDrop {
+        lock(&self.others).is_final = true;
+        ClosedOnDrop(self.all())
     }
 }
 

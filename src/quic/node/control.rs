@@ -38,9 +38,7 @@ impl NodeControl {
 
     /// Closes the clients, and stops the node as if it were dropped.
     pub(crate) fn kill(&self) {
-        for client in self.clients() {
-            client.close();
-        }
+        self.clients.close();
         if let Some(owner) = self.owner.upgrade() {
             lock(&owner).take();
         }

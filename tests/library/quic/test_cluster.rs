@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rivven_cluster::client::{NewTopic, PartitionSettings, ProducerSettings, StartAt};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::quic::RaftNodeError;
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
 use rivven_cluster::testing::{TestCluster, TestClusterError};
 use rivven_cluster::{ClientError, Consumer, KeyValue, PartitionManager, Producer};
@@ -91,8 +92,9 @@ async fn node_that_an_application_owns_is_stopped_crashed_and_restarted() -> Out
     first.stopped().await?;
     cluster.crash(2).await?;
     second.stopped().await?;
-    for operator in operators {
+    for (node, operator) in [first, second].into_iter().zip(operators) {
         assert_eq!(operator.get("key").await, Err(ClientError::Closed));
+        assert!(matches!(node.operator_client().await, Err(RaftNodeError::Stopped)));
     }
     cluster.restart(2).await?;
     cluster.wait_ready().await?;
