@@ -127,13 +127,18 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 /// If the file cannot be read.
 pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
     let path = PathBuf::from(env::var_os(PLAN).filter(|path| !path.is_empty())?);
-    let text = fs::read_to_string(&path).unwrap_or_else(|error| {
-        panic!(
-            "cannot read {}, which {PLAN} names relative to the directory of the package: {error}",
-            path.display()
-        )
+    let bytes = fs::read(&path).unwrap_or_else(|error| {
+        let hint =
+            if path.is_relative() { "; a relative path starts in the directory of the package" } else { "" };
+        panic!("cannot read {}, which {PLAN} names: {error}{hint}", path.display())
     });
-    Some((path, text))
+    Some((path, decode(bytes)))
+}
+
+/// Decodes UTF-8 or UTF-16. A plan is ASCII, so it is enough to drop the zero bytes and the byte order mark of UTF-16.
+fn decode(mut bytes: Vec<u8>) -> String {
+    bytes.retain(|byte| ![0, 0xfe, 0xff].contains(byte));
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -165,6 +170,13 @@ mod tests {
         }
         let program = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
         assert_eq!(program.command, "'/it'\\''s mine/soak'");
+    }
+
+    #[test]
+    fn plan_may_be_saved_as_utf16() {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(decode("\u{feff}{}\r\n".encode_utf16().flat_map(unit).collect()), "{}\r\n");
+        }
     }
 
     #[test]

@@ -55,8 +55,9 @@ impl<T: Send + 'static> Resource<T> {
     /// Sends a function over the network, runs it on the model, and returns its result.
     ///
     /// The faults of the caller's host apply in both directions, except partitions between hosts. Like a request on a TCP
-    /// connection, a call runs at most once. But it can be up to 30 s late, and later if its host is paused: after its timeout, after its future was dropped, after
-    /// its process has crashed, and after later calls. The timeline shows each call with its result.
+    /// connection, a call runs at most once. But it can be up to 30 s late, or more if its host is paused. So it can run after its
+    /// timeout, after its future was dropped, after its process has crashed, and after later calls. The timeline shows each call
+    /// with its result.
     ///
     /// # Errors
     ///

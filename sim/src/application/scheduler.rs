@@ -181,6 +181,7 @@ impl Scheduler {
             } else {
                 fault.power_cut()
             });
+            self.calls.discard_unsent(host);
         }
         if let Fault::FailedSync { node } | Fault::FullDisk { node } = fault {
             self.host(*node).hardware.switch_disk_fault(fault, begins, seed);

@@ -117,7 +117,8 @@ impl Simulation {
 
     /// Runs only the seed and the random faults of a plan, which is the text of the JSON file that a failure has written.
     ///
-    /// The variable `RIVVEN_PLAN` does the same for the path of such a file. The plan runs once, and is not shrunk.
+    /// The plan runs once, and is not shrunk. The variable `RIVVEN_PLAN` replays the file at its path in each simulation. One that
+    /// the plan does not fit only prints a warning, because a test may have several.
     ///
     /// # Panics
     ///
@@ -190,17 +191,17 @@ impl Simulation {
         }
         if let Some((path, text)) = selected_plan() {
             // A test may have several simulations, and the plan belongs to one of them.
-            let fits = match Plan::parse(&text, runner.settings.hosts) {
-                Ok(plan) => replay(&runner, &plan, &Source::File(path.clone()), invocation)?,
-                Err(PlanError::Hosts { .. }) => false,
+            let mismatch = match Plan::parse(&text, runner.settings.hosts) {
+                Ok(plan) => (!replay(&runner, &plan, &Source::File(path.clone()), invocation)?)
+                    .then(|| "it has ended before the first fault".to_owned()),
+                Err(PlanError::Hosts { found, expected }) => {
+                    Some(format!("it was skipped, because it has {expected} hosts and not {found}"))
+                }
                 Err(error) => panic!("{} cannot be replayed: {error}", path.display()),
             };
-            if !fits {
-                eprintln!(
-                    "warning: a simulation of {} has other hosts than {}, or reaches none of its faults",
-                    invocation.name,
-                    path.display()
-                );
+            if let Some(reason) = mismatch {
+                let (name, path) = (&invocation.name, path.display());
+                eprintln!("warning: a simulation of {name} has not replayed {path}: {reason}");
             }
             return Ok(Summary { nondeterminism: None });
         }

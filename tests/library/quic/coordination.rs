@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::quic::harness::{PATIENCE, authority, builder, external, issue, poll, prepare, start};
+use crate::quic::harness::{PATIENCE, authority, builder, external, issue, poll, start};
 use rivven_cluster::node::Caller;
 
 /// Lifetime of leases that must not end during a test.
@@ -255,20 +255,6 @@ async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
     let thread = std::thread::Builder::new().spawn(move || drop(held)).expect("there are threads");
     thread.join().expect("no panic");
     until_queued(&client, 0).await;
-    assert!(lease.remaining().is_some());
-}
-
-/// The cluster forms after more than a second, and the lease is opened before that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_opened_during_an_outage_stays_valid() {
-    let mut cluster = prepare(builder(3));
-    let client = external(&cluster);
-    let opening = tokio::spawn(async move { client.lease(Duration::from_secs(1)).await });
-    sleep(Duration::from_millis(1200)).await;
-    for id in 1..=3 {
-        cluster.restart(id).await.expect("it starts");
-    }
-    let lease = opening.await.expect("no panic").expect("a majority is up");
     assert!(lease.remaining().is_some());
 }
 

@@ -108,3 +108,27 @@ fn retry_loops_end_at_a_shutdown() {
         Ok(())
     });
 }
+
+/// A participant waits for the other one to leave a barrier, and its host is cut off.
+#[test]
+fn wait_to_leave_a_barrier_ends_with_the_lease() {
+    Simulation::new(3).seeds(0..1).run(async |world: World| {
+        let left = world.resource("left", None);
+        let result = left.clone();
+        world.start(async move |host: Host| {
+            let node = host.node(KeyValue::default()).await?;
+            if host.id() == 1 {
+                let guard = node.client().lease(seconds(2)).await?.barrier("round", 2).await?;
+                let outcome = guard.leave().await;
+                result.update(|left| *left = Some(outcome));
+            }
+            Ok(node.stopped().await?)
+        });
+        let _stays = world.client().lease(seconds(60)).await?.barrier("round", 2).await?;
+        sleep(millis(200)).await;
+        world.isolate(1);
+        sleep(seconds(2)).await;
+        assert_eq!(left.inspect(Clone::clone), Some(Err(ClientError::LeaseLost)));
+        Ok(())
+    });
+}

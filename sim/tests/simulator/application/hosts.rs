@@ -69,8 +69,12 @@ fn random_pause_strikes_between_a_check_and_its_call() {
 
 #[test]
 fn call_that_a_pause_holds_back_ends_with_its_process() {
-    let plan = r#"{ "format": 1, "seed": 0, "hosts": 1, "faults": [{ "id": 1, "begins": 150, "ends": 1150, "fault": { "pause": { "node": 1 } } }] }"#;
-    Simulation::new(1).replay(plan).run(async |world: World| {
+    let plan = r#"{ "format": 1, "seed": 0, "hosts": 2, "faults": [
+        { "id": 1, "begins": 150, "ends": 1150, "fault": { "pause": { "node": 1 } } },
+        { "id": 2, "begins": 150, "ends": 1150, "fault": { "pause": { "node": 2 } } },
+        { "id": 3, "begins": 500, "ends": 500, "fault": { "restart": { "node": 2 } } }
+    ] }"#;
+    Simulation::new(2).replay(plan).run(async |world: World| {
         let calls = world.resource("calls", 0);
         let remote = calls.clone();
         world.start(async move |host: Host| {
@@ -80,11 +84,11 @@ fn call_that_a_pause_holds_back_ends_with_its_process() {
             }
             core::future::pending().await
         });
-        let crashes = async {
+        let stops = async {
             sleep(millis(500)).await;
-            world.crash(1);
+            world.restart(1).await;
         };
-        tokio::join!(biased; world.random_faults(seconds(2)), crashes);
+        tokio::join!(biased; world.random_faults(seconds(2)), stops);
         assert_eq!(calls.inspect(|calls| *calls), 0);
         Ok(())
     });
@@ -333,4 +337,17 @@ fn snapshot_that_a_follower_cannot_restore_fails_the_test() {
         &failure.expect_err("node 3 cannot catch up"),
         &["node 3 cannot restore", "a field is missing"],
     );
+}
+
+/// The call waits for the cluster for longer than its lease lasts.
+#[test]
+fn lease_that_is_opened_before_the_hosts_start_is_valid() {
+    passes(1, async |world: World| {
+        let client = world.client();
+        let opening = tokio::spawn(async move { client.lease(seconds(1)).await });
+        sleep(seconds(2)).await;
+        world.start(key_value_node);
+        assert!(opening.await??.remaining().is_some());
+        Ok(())
+    });
 }
