@@ -26,6 +26,8 @@ use crate::swim::State;
 const QUIET_REVIEWS: u32 = 3;
 /// Reviews after which a fault of a connection, or a lagging follower, is a problem.
 const PATIENCE_REVIEWS: u32 = 10;
+/// Reviews with a message from a disconnected peer after which only one direction is broken. A peer that stops or returns causes fewer.
+const ONE_WAY_REVIEWS: u32 = 5;
 /// Reviews after which a node that is not ready has a problem.
 const UNREADY_REVIEWS: u32 = 60;
 /// Reviews without a write after which the earlier writes no longer show that the disk is slow.
@@ -54,6 +56,8 @@ struct Symptoms {
     silent: u32,
     connected: u32,
     disconnected: u32,
+    /// Reviews with a message, but without a connection. They need not be consecutive, but a long silence resets them.
+    one_way: u32,
     /// The peer's gossip address, and the time since which it is known to gossip there without being heard.
     unheard_at: Option<(SocketAddr, Instant)>,
     /// A committed index that the follower lacks, and the reviews for which it has.
@@ -184,6 +188,11 @@ impl Symptoms {
         self.silent = count(self.silent, !core::mem::take(&mut self.is_heard));
         self.connected = count(self.connected, is_connected && can_send);
         self.disconnected = count(self.disconnected, !is_connected);
+        if is_connected || self.silent >= PATIENCE_REVIEWS {
+            self.one_way = 0;
+        } else if self.silent == 0 {
+            self.one_way = self.one_way.saturating_add(1);
+        }
     }
 
     fn note_unheard(&mut self, address: SocketAddr, now: Instant) {
@@ -200,8 +209,7 @@ impl Symptoms {
         if self.connected.min(self.silent) >= PATIENCE_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
-        // The last messages of a peer that stops can arrive shortly after the connection to it has ended.
-        let is_heard = self.silent < PATIENCE_REVIEWS.min(self.disconnected.saturating_sub(QUIET_REVIEWS));
+        let is_heard = self.one_way >= ONE_WAY_REVIEWS;
         let is_needed = is_heard || cx.membership().is_some_and(|members| members.contains(node));
         if self.disconnected < PATIENCE_REVIEWS || !is_needed {
             return None;
@@ -278,6 +286,7 @@ mod tests {
     #[test]
     fn only_a_peer_that_keeps_sending_puts_the_blame_on_the_firewall() {
         assert_eq!(reports(|review| review < 2), [false]);
-        assert_eq!(reports(|_| true), [true]);
+        assert_eq!(reports(|review| (7..10).contains(&review)), [false]);
+        assert_eq!(reports(|review| review >= QUIET_REVIEWS), [true]);
     }
 }
