@@ -193,10 +193,10 @@ impl Simulation {
             // A test may have several simulations, and the plan belongs to one of them.
             let mismatch = match Plan::parse(&text, runner.settings.hosts) {
                 Ok(plan) => (!replay(&runner, &plan, &Source::File(path.clone()), invocation)?)
-                    .then(|| "it has ended before the first fault".to_owned()),
-                Err(PlanError::Hosts { found, expected }) => {
-                    Some(format!("it was skipped, because it has {expected} hosts and not {found}"))
-                }
+                    .then(|| "the run has ended before the first fault".to_owned()),
+                Err(PlanError::Hosts { found, expected }) => Some(format!(
+                    "the simulation was skipped, because its number of hosts is {expected}, and that of the plan is {found}"
+                )),
                 Err(error) => panic!("{} cannot be replayed: {error}", path.display()),
             };
             if let Some(reason) = mismatch {
