@@ -11,6 +11,7 @@ use crate::quic::{CredentialsError, EndpointError, RaftNodeError};
 pub enum TestClusterError {
     /// The number of nodes is 0, or more than a cluster can have.
     #[error("a test cluster has 1 to {limit} nodes, not {nodes}")]
+    #[non_exhaustive]
     Size {
         /// Number of nodes that was asked for.
         nodes: u64,
@@ -36,6 +37,7 @@ pub enum TestClusterError {
     Endpoint(#[from] EndpointError),
     /// A node cannot start, or has stopped by itself.
     #[error("node {id}: {error}")]
+    #[non_exhaustive]
     Node {
         /// ID of the node.
         id: u64,
@@ -44,6 +46,7 @@ pub enum TestClusterError {
     },
     /// The cluster has not reached a state in time. Its nodes keep running.
     #[error("{what} after {} s", waited.as_secs())]
+    #[non_exhaustive]
     Timeout {
         /// Description of the state that it is still in.
         what: String,
