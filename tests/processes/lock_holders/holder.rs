@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::lock_holders::counter::Counter;
+use crate::lock_holders::signal;
 use crate::support::PATIENCE;
 
 /// Lifetime of the leases. It is the shortest one that a session can have.
@@ -22,6 +23,8 @@ const LEASE: Duration = Duration::from_secs(1);
 /// Time that is longer than the lease, in milliseconds.
 const LONG_WORK: u64 = 1500;
 const LOCK: &str = "counter";
+/// Name of a file in the folder. The next holder that is no script deletes it, and stops itself between its read and its write.
+pub const PAUSE_ORDER: &str = "pause";
 
 /// The test of this program. Its process becomes that of a holder if the variable below describes one.
 const TEST: &str = "lock_holders::no_write_is_lost_or_repeated_while_lock_holders_fail";
@@ -129,6 +132,9 @@ impl Holder {
         let counter = Counter::new(&self.folder);
         let held = client.lock(LOCK, LEASE).await?;
         let Some(value) = access(&held, |token| counter.read(self.number, token)) else { return Ok(()) };
+        if std::fs::remove_file(self.folder.join(PAUSE_ORDER)).is_ok() {
+            signal(std::process::id(), "-STOP");
+        }
         let millis = if choices.chance(1, 8) { LONG_WORK } else { choices.between(0, 50) };
         sleep(Duration::from_millis(millis)).await;
         if access(&held, |token| counter.write(self.number, token, value + 1)).is_some() {

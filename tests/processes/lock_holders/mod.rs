@@ -16,7 +16,7 @@ mod counter;
 mod holder;
 
 use self::counter::{Access, Counter};
-use self::holder::{Holder, cut_off, environment};
+use self::holder::{Holder, PAUSE_ORDER, cut_off, environment};
 use crate::support::{Nodes, PATIENCE};
 
 /// Number of programs that use the counter. Every second one is a script, which takes the lock by the command line.
@@ -109,7 +109,7 @@ impl World {
     /// Disturbs a program or a node at a random moment. Then waits for a write under a later lock.
     async fn disturb(&mut self, what: Disturbance) {
         sleep(Duration::from_millis(self.choices.between(0, 300))).await;
-        let last = self.counter.accesses().into_iter().rfind(|access| access.is_accepted);
+        let last = self.last_accepted();
         let token = last.map_or(0, |last| last.token);
         let disturbed = self.holders.get_mut(&victim(last, &mut self.choices)).unwrap();
         let (is_script, locker) = (disturbed.0.script.is_some(), disturbed.0.locker(&disturbed.1));
@@ -145,12 +145,44 @@ impl World {
             }
         }
         *self.done.entry(what).or_default() += 1;
-        let began = Instant::now();
+        self.wait_for_write_after(token, &format!("{what:?}")).await;
+    }
+
+    /// Pauses a program between its read and its write, until another one has written. A random pause rarely does both.
+    async fn provoke_a_stale_write(&self) {
+        let order = self.nodes.folder.path().join(PAUSE_ORDER);
+        std::fs::write(&order, "").unwrap();
+        wait_until("no program takes the order to pause", || !order.exists()).await;
+        self.wait_for_write_after(self.last_accepted().unwrap().token, "a pause at work").await;
+        wait_until("the write of the paused program is not rejected", || {
+            for (_, process) in self.holders.values() {
+                signal(process.id(), "-CONT");
+            }
+            self.rejected_writes() > 0
+        })
+        .await;
+    }
+
+    async fn wait_for_write_after(&self, token: u64, cause: &str) {
         let is_later = |access: &Access| access.token > token && access.is_accepted && access.write.is_some();
-        while !self.counter.accesses().iter().any(is_later) {
-            assert!(began.elapsed() < PATIENCE, "no holder gets the lock and writes after this: {what:?}");
-            sleep(POLL).await;
-        }
+        let failure = format!("no holder gets the lock and writes after this: {cause}");
+        wait_until(&failure, || self.counter.accesses().iter().any(is_later)).await;
+    }
+
+    fn last_accepted(&self) -> Option<Access> {
+        self.counter.accesses().into_iter().rfind(|access| access.is_accepted)
+    }
+
+    fn rejected_writes(&self) -> usize {
+        self.counter.accesses().iter().filter(|access| access.write.is_some() && !access.is_accepted).count()
+    }
+}
+
+async fn wait_until(failure: &str, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < PATIENCE, "{failure}");
+        sleep(POLL).await;
     }
 }
 
@@ -168,14 +200,8 @@ async fn no_write_is_lost_or_repeated_while_lock_holders_fail() {
     }
     let rounds: u32 = std::env::var("RIVVEN_ROUNDS").map_or(2, |rounds| rounds.parse().expect("a number"));
     let mut world = World::start().await;
-    let rejected = |accesses: &[Access]| {
-        accesses.iter().filter(|access| access.write.is_some() && !access.is_accepted).count()
-    };
-    // A pause leads to a rejected write only if it interrupts the work of the program that has the lock.
-    let mut round = 0;
-    while round < rounds || rejected(&world.counter.accesses()) == 0 {
-        assert!(round < rounds + 20, "no write is ever rejected");
-        round += 1;
+    world.provoke_a_stale_write().await;
+    for _ in 0..rounds {
         for what in DISTURBANCES {
             world.disturb(what).await;
         }
@@ -187,7 +213,7 @@ async fn no_write_is_lost_or_repeated_while_lock_holders_fail() {
     let accesses = world.counter.accesses();
     let accepted = accesses.iter().filter(|access| access.is_accepted);
     let written: Vec<u64> = accepted.filter_map(|access| access.write).collect();
-    println!("{:?}; {} writes, {} rejected", world.done, written.len(), rejected(&accesses));
+    println!("{:?}; {} writes, {} rejected", world.done, written.len(), world.rejected_writes());
     assert_eq!(world.done.len(), DISTURBANCES.len());
     assert_eq!(written, (1..).take(written.len()).collect::<Vec<u64>>());
 }
