@@ -179,7 +179,7 @@ impl ElectionClock {
         raw.raft.election_elapsed = self.timeout - 1;
     }
 
-    /// Makes the present timeout end after `delay`, if it is longer.
+    /// Shortens the current election timeout to at most `delay`.
     pub(super) fn shorten(&self, raw: &mut RawNode<Log>, delay: Duration) {
         raw.raft.election_elapsed = self.timeout.saturating_sub(to_usize(in_ticks(delay)).max(1));
     }

@@ -117,8 +117,8 @@ impl Simulation {
 
     /// Runs only the seed and the random faults of a plan, which is the text of the JSON file that a failure has written.
     ///
-    /// The plan runs once, and is not shrunk. The variable `RIVVEN_PLAN` replays the file at its path in each simulation. One that
-    /// the plan does not fit only prints a warning, because a test may have several.
+    /// The plan runs once, and is not shrunk. The variable `RIVVEN_PLAN` names such a file for all simulations of a test. If the
+    /// plan does not fit one of them, that simulation prints a warning and passes.
     ///
     /// # Panics
     ///

@@ -26,7 +26,8 @@ use crate::swim::State;
 const QUIET_REVIEWS: u32 = 3;
 /// Reviews after which a fault of a connection, or a lagging follower, is a problem.
 const PATIENCE_REVIEWS: u32 = 10;
-/// Reviews with a message from a disconnected peer after which only one direction is broken. A peer that stops or returns causes fewer.
+/// Reviews in which a disconnected peer must be heard before the fault counts as one-way. A peer that stops or restarts is
+/// heard without a connection, too, but only briefly.
 const ONE_WAY_REVIEWS: u32 = 5;
 /// Reviews after which a node that is not ready has a problem.
 const UNREADY_REVIEWS: u32 = 60;
