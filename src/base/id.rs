@@ -109,7 +109,7 @@ number! {
     ProducerId
 }
 number! {
-    /// Random ID of a cluster with partitioning, which it gets at feature level 5. A restore and a forced recovery keep it.
+    /// Random ID of a cluster. It gets one at feature level 6, or at level 5 with partitioning. Only an independent restore changes it.
     ClusterId
 }
 number! {

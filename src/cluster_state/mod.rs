@@ -5,4 +5,5 @@ pub mod description;
 pub mod directory;
 pub(crate) mod enrollment;
 pub mod ledger;
+pub(crate) mod lineage;
 pub mod session;

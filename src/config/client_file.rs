@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::RENEWAL_INTERVAL;
 use crate::base::id::PeerName;
+use crate::node::Lineage;
 use crate::quic::DEFAULT_TIMEOUT;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
@@ -13,6 +14,8 @@ use crate::quic::{
 
 /// Beginning of the line that lists the nodes.
 const ADDRESSES: &str = "addresses:";
+/// Beginning of the line with the lineage of the cluster.
+const LINEAGE: &str = "lineage:";
 
 /// The addresses of a cluster, a certificate, its private key and the trusted CAs, in one PEM file.
 ///
@@ -30,13 +33,15 @@ pub struct ClientFile {
     pub addresses: Vec<PeerName>,
     /// The certificate, its key, and the CAs.
     pub credentials: Credentials,
+    /// The cluster that the client [expects](Client::expect_lineage), from an optional line that begins with `lineage:`.
+    pub lineage: Option<Lineage>,
 }
 
 impl ClientFile {
     /// Combines addresses and credentials.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>, credentials: Credentials) -> ClientFile {
-        ClientFile { addresses, credentials }
+        ClientFile { addresses, credentials, lineage: None }
     }
 
     /// Returns whether a file is readable and has PEM sections, unlike the configuration file of a node.
@@ -54,15 +59,13 @@ impl ClientFile {
     /// Fails if the file cannot be read, or if one of its parts is missing or invalid.
     pub fn read(path: &Path) -> Result<ClientFile, CredentialsError> {
         let credentials = CredentialFiles::single(path).read()?;
-        let mut addresses = Vec::new();
+        let (mut addresses, mut lineage) = (Vec::new(), None);
         for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
-            let Some((label, list)) = line.trim().split_at_checked(ADDRESSES.len()) else { continue };
-            if !label.eq_ignore_ascii_case(ADDRESSES) {
-                continue;
+            if let Some(text) = value_of(line, LINEAGE) {
+                lineage =
+                    Some(text.parse().map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
             }
-            let names = list
-                .split('#')
-                .next()
+            let names = value_of(line, ADDRESSES)
                 .unwrap_or_default()
                 .split([',', ' ', '\t'])
                 .filter(|it| !it.is_empty());
@@ -78,7 +81,7 @@ impl ClientFile {
                 format!("it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"),
             ));
         }
-        Ok(ClientFile { addresses, credentials })
+        Ok(ClientFile { addresses, credentials, lineage })
     }
 
     /// Writes the file, or replaces it atomically. On Unix, only its owner can read it.
@@ -91,8 +94,12 @@ impl ClientFile {
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         let sections: Vec<pem::Pem> =
             self.credentials.sections().map(|(tag, der)| pem::Pem::new(tag, der)).collect();
-        let text =
-            format!("{ADDRESSES} {}\n{}", addresses.join(", "), pem::encode_many_config(&sections, config));
+        let lineage = self.lineage.map(|lineage| format!("{LINEAGE} {lineage}\n")).unwrap_or_default();
+        let text = format!(
+            "{ADDRESSES} {}\n{lineage}{}",
+            addresses.join(", "),
+            pem::encode_many_config(&sections, config)
+        );
         let write = || {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
             let mut file = tempfile::NamedTempFile::new_in(parent.unwrap_or(Path::new(".")))?;
@@ -102,6 +109,12 @@ impl ClientFile {
         };
         write().map_err(|error| unwritable(path, &error))
     }
+}
+
+/// Returns what follows the label at the beginning of a line, without a comment.
+fn value_of<'a>(line: &'a str, label: &str) -> Option<&'a str> {
+    let (found, value) = line.trim().split_at_checked(label.len())?;
+    value.split('#').next().filter(|_| found.eq_ignore_ascii_case(label))
 }
 
 impl Client {
@@ -114,9 +127,12 @@ impl Client {
     /// Fails if the file cannot be read, if TLS rejects its credentials, or if no socket can be opened.
     pub fn from_file(path: impl Into<PathBuf>) -> Result<Client, EndpointError> {
         let path = path.into();
-        let ClientFile { addresses, credentials } = ClientFile::read(&path)?;
+        let ClientFile { addresses, credentials, lineage } = ClientFile::read(&path)?;
         let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
+        if let Some(lineage) = lineage {
+            client.expect_lineage(lineage);
+        }
         let reloader = client.certificate_reloader().clone();
         client.keep_running(reloader.follow(CredentialFiles::single(&path), credentials, RENEWAL_INTERVAL));
         Ok(client)

@@ -1,19 +1,16 @@
 //! Finds out what the data directory of a node holds, without changing it.
-#![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
 
-use std::path::Path;
-use std::{fs, io};
+use std::io;
 
-use super::file::{MARK, NodeFile};
+use super::file::NodeFile;
+use super::layout::{MARK, SET_ASIDE, has_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
-use crate::formation::FormationState;
-use crate::node::{Durable, Outdated, StartError};
+use crate::formation::{FormationState, Founding};
+use crate::node::{Durable, Outdated, StartError, Superseded};
 use crate::partition::metadata::FEATURE_LEVEL;
 use crate::storage::backup::check_restored;
-
-/// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
-pub(super) const SET_ASIDE: &str = "removed-";
+use crate::storage::segments::has_unused_store;
 
 /// The content of a node's data directory, as returned by [`NodeFile::data_state`].
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -33,6 +30,8 @@ pub enum DataState {
     Damaged(String),
     /// The node cannot start, for this reason.
     Unusable(String),
+    /// A later generation of the cluster has stopped the node.
+    Superseded(Superseded),
 }
 
 impl NodeFile {
@@ -40,12 +39,14 @@ impl NodeFile {
     /// run in it.
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
-        let (data, Ok(mark)) = (&self.runnable.data_dir, fs::read(self.path.with_file_name(MARK))) else {
-            return false;
-        };
-        let has_run = mark.trim_ascii() == self.settings.node_id.to_string().as_bytes();
-        let is_unmarked = *data == self.path.with_file_name("data") && !data.join(MARK).exists();
-        (has_run || is_unmarked) && has_store(data).is_ok_and(|has_store| !has_store)
+        let (data, is_in_folder) = (&self.runnable.data_dir, self.path.with_file_name(MARK).exists());
+        let is_unmarked =
+            is_in_folder && *data == self.path.with_file_name("data") && !data.join(MARK).exists();
+        let is_stranded = self.founding() != Founding::Unrestricted
+            && self.settings.peers.is_empty()
+            && !self.is_new_founder();
+        (self.has_been_member() || is_unmarked || is_stranded)
+            && has_store(data).is_ok_and(|has_store| !has_store)
     }
 
     /// Reads the data directory of a node of this cluster.
@@ -64,6 +65,9 @@ impl NodeFile {
             (Ok(true), Err(error)) => return DataState::Unusable(error.to_string()),
         };
         let owner = Owner { cluster: cluster.clone(), node };
+        if check_restored(&folder).is_ok() && has_unused_store(&folder) {
+            return DataState::Empty;
+        }
         let store = check_restored(&folder).and_then(|()| SegmentStorage::resume(folder, &owner, 0, |_| {}));
         match store.and_then(|mut store| store.recover()) {
             Ok(durable) => state_of(&durable),
@@ -74,6 +78,9 @@ impl NodeFile {
 }
 
 fn state_of(durable: &Durable) -> DataState {
+    if let Some(superseded) = durable.superseded() {
+        return DataState::Superseded(superseded);
+    }
     let level = durable.metadata().map_or(0, |metadata| metadata.feature_level());
     match durable.standing {
         FormationState::Removed => DataState::Removed,
@@ -88,18 +95,4 @@ fn state_of(durable: &Durable) -> DataState {
         | FormationState::Joining { repairs: true, .. }
         | FormationState::Damaged => DataState::Member,
     }
-}
-
-/// Returns whether a name in a data directory stays there when the node's data is set aside.
-pub(super) fn is_fixture(name: &str) -> bool {
-    [MARK, "lock", "lost+found"].contains(&name) || name.starts_with(SET_ASIDE)
-}
-
-/// Returns whether a directory holds anything that a node has stored.
-pub(super) fn has_store(data: &Path) -> io::Result<bool> {
-    let entries = match fs::read_dir(data) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        entries => entries?.collect::<io::Result<Vec<_>>>()?,
-    };
-    Ok(entries.iter().any(|entry| !is_fixture(&entry.file_name().to_string_lossy())))
 }

@@ -11,14 +11,17 @@ use std::{fs, io};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::directive::ENROLLED;
 use super::http::Port;
+use super::layout::{AUTHORITY, FIRST_TOKEN, MARK, has_store};
 use super::prepare::prepare;
 use super::{Parsed, Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::{Caller, Event, Reply, Request};
+use crate::node::protocol::request::NodeRequest;
+use crate::node::{Caller, Event, Health, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
@@ -33,14 +36,10 @@ pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the node checks whether the members have changed.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which it checks whether the cluster has a lineage.
+const LINEAGE_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Names next to the file: the CA directory, the request that registers the first token, and the marker of `init` and
-/// `join`.
-pub(super) const AUTHORITY: &str = "authority";
-pub(super) const FIRST_TOKEN: &str = "first-token.pub";
-pub(super) const MARK: &str = "enrolled";
 
 /// The parsed and validated configuration file of a node.
 ///
@@ -55,6 +54,8 @@ pub struct NodeFile {
     /// The settings that have no default.
     pub runnable: Runnable,
     /// Whether a node without peers bootstraps a cluster even if it cannot reach itself at its advertised address.
+    ///
+    /// This also lets a node from `init`, `join` or `restore` do so without a founding record.
     pub founds: bool,
     /// Directory that contains `ca.pem` and `ca.key`. Defaults to `authority` next to the file.
     ///
@@ -64,6 +65,8 @@ pub struct NodeFile {
     pub scrub_rate: Option<u64>,
     /// [Priority](crate::guide::consensus#fitness-to-lead) of the node for the leadership. Defaults to 0.
     pub priority: u8,
+    /// Whether the file says that `init`, `join` or `restore` has set the node up.
+    pub(super) has_directive: bool,
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -79,7 +82,7 @@ pub enum NodeFileError {
         problem: String,
     },
     /// The node was set up by `init` or `join`, but its data directory is empty or missing.
-    #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token", .0.display())]
+    #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token, or `restore` a backup", .0.display())]
     DataLost(PathBuf),
     /// The certificates cannot be read.
     #[error(transparent)]
@@ -163,6 +166,7 @@ impl NodeFile {
             authority: path.with_file_name(AUTHORITY),
             scrub_rate,
             priority,
+            has_directive: ENROLLED.is_in(&text),
         })
     }
 
@@ -220,6 +224,7 @@ impl NodeFile {
         node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
         node.spawn(sign(node.client().clone(), self.authority.clone()));
         node.spawn(remember_members(node.handle().clone(), self.clone()));
+        node.spawn(remember_lineage(node.handle().clone(), self.clone()));
         if let Some(request) = first_token {
             node.spawn(record_first_token(
                 node.handle().clone(),
@@ -237,6 +242,7 @@ impl NodeFile {
         NodeSettings {
             scrub_rate: self.scrub_rate,
             priority: self.priority,
+            founding: self.founding(),
             shared: Some(template::shared(&self.settings)),
             ..builder.into()
         }
@@ -251,6 +257,10 @@ impl NodeFile {
         if let Err(error) = credentials.verify() {
             // The node starts anyway, because it reloads the files as soon as they are replaced.
             tracing::error!("no peer accepts the certificate of this node: {error}");
+        }
+        self.protect(&credentials.identity().cluster).map_err(|error| RaftNodeError::Launch(error.into()))?;
+        if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) {
+            self.forget_lineage();
         }
         let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
         Ok((credentials, first_token.map(|bytes| Request::of_encoded(bytes.into()))))
@@ -337,6 +347,17 @@ async fn remember_members(node: Handle, file: NodeFile) {
             }
         }
         sleep(MEMBERS_INTERVAL).await;
+    }
+}
+
+/// Stores the lineage as soon as the node knows it.
+async fn remember_lineage(node: Handle, file: NodeFile) {
+    while let Some(reply) = node.request(Caller::Operator, NodeRequest::Health.into()).await {
+        if let Some(lineage) = Health::of_reply(&reply).and_then(|health| health.lineage) {
+            let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;
+            return;
+        }
+        sleep(LINEAGE_INTERVAL).await;
     }
 }
 

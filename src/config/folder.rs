@@ -10,19 +10,21 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::data::{DataState, has_store};
-use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
+use super::data::DataState;
+use super::directive::{ENROLLED, FOUNDED};
+use super::file::{NodeFile, NodeFileError};
+use super::founding::{is_unused, write_record};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, has_store};
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
-use crate::driver::{Folder as _, StorageError, SystemFolder};
+use crate::driver::{Folder as _, Owner, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::protocol::request::NodeRequest;
 use crate::quic::{Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings};
 use crate::storage::backup::check_restored;
 
-pub(super) const FILE: &str = "node.yaml";
 const FIRST_TOKEN_USES: u32 = 10;
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Number of attempts to lock the directory, and the pause between two. Other commands hold the lock only briefly.
@@ -37,6 +39,7 @@ pub struct NodeFolder {
     path: PathBuf,
     pub(super) rack: Option<String>,
     pub(super) is_learner: bool,
+    reuses_authority: bool,
 }
 
 /// The state of a [`NodeFolder`].
@@ -48,7 +51,7 @@ pub enum FolderState {
     Ready(NodeId),
     /// The node with this ID has its configuration file, but has lost its data.
     DataLost(NodeId),
-    /// The node with this ID was removed from its cluster.
+    /// The node with this ID was removed from its cluster, or the cluster was recovered or restored without it.
     Removed(NodeId),
 }
 
@@ -87,7 +90,8 @@ impl NodeFolder {
     /// [`FolderError`] if it cannot be created, or contains the files of a node that was set up manually.
     pub fn open(path: impl AsRef<Path>) -> Result<NodeFolder, FolderError> {
         let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let folder = NodeFolder { path: path.to_owned(), rack: None, is_learner: false };
+        let folder =
+            NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
         if !path.join(MARK).exists() {
             let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             // An empty data directory may be a mount point.
@@ -114,6 +118,14 @@ impl NodeFolder {
     #[must_use]
     pub fn as_learner(self) -> NodeFolder {
         NodeFolder { is_learner: true, ..self }
+    }
+
+    /// Lets [`found`](Self::found) use a CA that has founded a cluster before.
+    ///
+    /// The nodes and clients of that cluster then trust the new one, and the other way round.
+    #[must_use]
+    pub fn reusing_authority(self) -> NodeFolder {
+        NodeFolder { reuses_authority: true, ..self }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -153,20 +165,20 @@ impl NodeFolder {
         })?;
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
         let data = file.data_state(&credentials.identity().cluster);
-        Ok((
-            if data == DataState::Removed { FolderState::Removed(node) } else { FolderState::Ready(node) },
-            data,
-        ))
+        let is_out = matches!(data, DataState::Removed | DataState::Superseded(_));
+        Ok((if is_out { FolderState::Removed(node) } else { FolderState::Ready(node) }, data))
     }
 
     /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
+    ///
+    /// It writes a [founding record](crate::guide::joining#the-founding-record) into the store, which works for any state machine.
     ///
     /// Returns a join token for up to 10 nodes, which is valid for one hour from the node's first start.
     ///
     /// # Errors
     ///
-    /// [`FolderError::Occupied`] if a node has already joined or run in this directory, and other variants if the files
-    /// cannot be created.
+    /// [`FolderError::Occupied`] if a node has already joined or run in this directory, or if its CA has founded a cluster. Other
+    /// variants if the files cannot be created.
     pub fn found(
         &self,
         cluster: &ClusterName,
@@ -176,13 +188,7 @@ impl NodeFolder {
         template::check_address(address).map_err(FolderError::Invalid)?;
         let (lock, data) = (self.lock()?, self.path.join("data"));
         self.check_no_restore()?;
-        let has_run =
-            (self.file().exists() && data.join("lock").exists()) || has_store(&data).unwrap_or(true);
-        if self.file().exists() && !self.path.join(FIRST_TOKEN).exists() || has_run {
-            return Err(self.occupied(
-                "already contains a node: `token create` issues another token for its cluster".to_owned(),
-            ));
-        }
+        self.check_new(&data)?;
         let (keys, node) = (self.path.join(AUTHORITY), NodeId::new(1).expect("not 0"));
         if !Authority::exists(&keys) {
             self.create_authority(cluster)?;
@@ -217,10 +223,34 @@ impl NodeFolder {
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
             self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
-            self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
-            self.complete(&lock, &text, &data).map(|()| token)
+            // A CA that is mounted read-only stays unmarked.
+            let _ = FOUNDED.append_to(&keys.join("ca.pem"));
+            self.write("ca.pem", fs::read(keys.join("ca.pem"))?).map(|()| token)
         };
-        write().map_err(|error| self.failed(error))
+        let token = write().map_err(|error| self.failed(error))?;
+        write_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
+        self.complete(&lock, &text, &data).map_err(|error| self.failed(error))?;
+        Ok(token)
+    }
+
+    /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
+    fn check_new(&self, data: &Path) -> Result<(), FolderError> {
+        let has_been_member = fs::read(self.path.join(MARK)).is_ok_and(|mark| !mark.is_empty());
+        let is_repeated = self.path.join(FIRST_TOKEN).exists() && !has_been_member;
+        if (self.file().exists() && !is_repeated) || (has_store(data).unwrap_or(true) && !is_unused(data)) {
+            return Err(self.occupied(
+                "already contains a node: `token create` issues another token for its cluster".to_owned(),
+            ));
+        }
+        let certificate = fs::read(self.path.join(AUTHORITY).join("ca.pem")).unwrap_or_default();
+        let is_used = FOUNDED.is_in(&super::decode(&certificate).unwrap_or_default());
+        if is_used && !is_repeated && !self.reuses_authority {
+            return Err(self.occupied(format!(
+                "has the CA of an existing cluster in {AUTHORITY}: use `join` to add this host to that cluster, or `restore` for \
+                 its backup; to found another cluster with that CA, pass --reuse-ca"
+            )));
+        }
+        Ok(())
     }
 
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
@@ -283,7 +313,10 @@ impl NodeFolder {
     }
 
     pub(super) fn complete(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
-        self.write(FILE, text)?;
+        self.write(FILE, ENROLLED.add_to(text))?;
+        if let Ok(file) = NodeFile::read(&self.file()) {
+            file.forget_lineage();
+        }
         fs::create_dir_all(data)?;
         fs::File::create(data.join(MARK))?.sync_all()?;
         sync(data)?;

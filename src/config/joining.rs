@@ -19,9 +19,10 @@ use std::{fs, io};
 
 use tokio::time::{Instant, sleep};
 
-use super::data::{DataState, SET_ASIDE, has_store, is_fixture};
-use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
-use super::folder::{FILE, FolderError, FolderState, NodeFolder};
+use super::data::DataState;
+use super::file::NodeFile;
+use super::folder::{FolderError, FolderState, NodeFolder};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, SET_ASIDE, has_store, is_fixture};
 use super::template::{self, NodeOptions};
 use super::{TlsPaths, decode};
 use crate::base::id::{NodeId, PeerName};

@@ -1,24 +1,29 @@
-//! Remembers the addresses of the members in a file, so that commands reach the cluster while this node is down.
+//! Remembers the addresses of the members and the lineage of the cluster, so that commands reach that cluster and no other.
 //!
-//! The file is a cache with one address per line: `node.members` next to `node.yaml`, or in the data directory if that
-//! place is read-only. Nothing fails if it is missing or damaged.
+//! `node.members` has one address per line, and `node.lineage` the lineage. Both are caches next to `node.yaml`, or in the data
+//! directory if that place is read-only. Nothing fails if one is missing or damaged.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::file::NodeFile;
 use crate::base::id::PeerName;
-use crate::node::Members;
+use crate::node::{Lineage, Members};
+use crate::quic::{Client, LocalAddress};
+
+const MEMBERS: &str = "members";
+const LINEAGE: &str = "lineage";
 
 impl NodeFile {
     /// Returns the addresses at which a client should look for the cluster: those in the file, followed by those of the
     /// [remembered](Self::remember_members) members.
     #[must_use]
     pub fn addresses(&self) -> Vec<PeerName> {
-        let remembered = self.member_files().map(|path| fs::read_to_string(path).unwrap_or_default());
+        let remembered = self.caches(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
         let remembered =
             remembered.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok());
         let mut addresses = vec![self.runnable.advertise_address.clone()];
@@ -30,28 +35,83 @@ impl NodeFile {
         addresses
     }
 
+    /// Returns the lineage of the node's cluster, if the node, a recovery or a restore has recorded it.
+    #[must_use]
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.caches(LINEAGE).iter().rev().find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
+    }
+
+    /// Prepares a new client for this node's cluster.
+    ///
+    /// The client then refuses nodes of another [lineage](Self::lineage). On the node's own host, it also dials the node at
+    /// the address on which that listens.
+    pub fn direct(&self, client: &Client) {
+        if let Some(lineage) = self.lineage() {
+            client.expect_lineage(lineage);
+        }
+        let (bind, advertised) = (self.settings.bind_address, self.runnable.advertise_address.clone());
+        let ip = if bind.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind.ip() };
+        let listening = SocketAddr::new(ip, bind.port()).to_string().parse().ok();
+        if let Some(listening) = listening.filter(|it| *it != advertised && self.runnable.data_dir.exists()) {
+            client.reach_locally(LocalAddress { node: self.settings.node_id, advertised, listening });
+        }
+    }
+
     /// Stores the addresses of the members next to the configuration file, unless they are there already.
     ///
     /// # Errors
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        store(&self.member_files()[0], members)
+        store(&self.caches(MEMBERS)[0], &lines_of(members))
     }
 
     /// Does the same for the node itself, which can also use its data directory.
     pub(super) fn remember_own_members(&self, members: &Members) -> io::Result<()> {
-        self.remember_members(members).or_else(|_| store(&self.member_files()[1], members))
+        self.store_own(MEMBERS, &lines_of(members))
     }
 
-    fn member_files(&self) -> [PathBuf; 2] {
-        [self.path.with_extension("members"), self.runnable.data_dir.join("members")]
+    /// Stores the lineage of the cluster, as after a forced recovery.
+    ///
+    /// # Errors
+    ///
+    /// Fails if neither the directory of the configuration file nor the data directory is writable.
+    pub fn remember_lineage(&self, lineage: Lineage) -> io::Result<()> {
+        self.store_own(LINEAGE, &format!("{lineage}\n"))
+    }
+
+    /// Forgets the lineage, because the node begins without the data of that cluster.
+    pub(super) fn forget_lineage(&self) {
+        for path in self.caches(LINEAGE) {
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    /// Forgets the members and the lineage, and stores that of a restored cluster instead.
+    pub(super) fn begin_anew(&self, lineage: Option<Lineage>) {
+        for path in self.caches(MEMBERS) {
+            let _ = fs::remove_file(path);
+        }
+        self.forget_lineage();
+        let _ = lineage.map(|lineage| self.remember_lineage(lineage));
+    }
+
+    fn store_own(&self, name: &str, text: &str) -> io::Result<()> {
+        let [beside, in_data] = self.caches(name);
+        store(&beside, text).map(|()| _ = fs::remove_file(&in_data)).or_else(|_| store(&in_data, text))
+    }
+
+    fn caches(&self, name: &str) -> [PathBuf; 2] {
+        [self.path.with_extension(name), self.runnable.data_dir.join(name)]
     }
 }
 
-fn store(path: &Path, members: &Members) -> io::Result<()> {
+fn lines_of(members: &Members) -> String {
     let addresses = members.members.iter().filter_map(|member| member.address.as_ref());
-    let text: String = addresses.flat_map(|address| [address.as_str(), "\n"]).collect();
+    addresses.flat_map(|address| [address.as_str(), "\n"]).collect()
+}
+
+fn store(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
     }

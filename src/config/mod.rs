@@ -14,12 +14,15 @@
 
 mod client_file;
 mod data;
+mod directive;
 mod edit;
 mod effective;
 mod file;
 mod folder;
+mod founding;
 mod http;
 mod joining;
+mod layout;
 mod limits;
 mod members;
 mod offline;
@@ -29,6 +32,7 @@ mod prepare;
 mod recorder;
 mod restore;
 mod size;
+mod survivors;
 mod template;
 mod top_level;
 

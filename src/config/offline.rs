@@ -3,17 +3,21 @@
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
-use super::folder::{FILE, FolderError, NodeFolder};
+use super::file::{NodeFile, NodeFileError};
+use super::folder::{FolderError, NodeFolder};
+use super::founding::write_record;
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
+use super::survivors::find_running;
 use crate::application::state_machine::StateMachine;
+use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
-use crate::quic::system_entropy;
+use crate::quic::{Credentials, system_entropy};
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
-    has_node_data, place_of, verify_database,
+    check_vacant, has_node_data, place_of, verify_database,
 };
 
 /// The reason why an operation on a stopped node has failed.
@@ -32,6 +36,20 @@ pub enum OfflineError {
     /// The node's directory cannot be set up.
     #[error(transparent)]
     Folder(#[from] FolderError),
+    /// A member of the backup answers at this address, so a restore could stop a cluster that still runs.
+    #[error(
+        "a member of the backup still runs at {0}, and a restore would supersede its cluster: stop all of its nodes, or test the \
+         backup with --independent and another --address"
+    )]
+    StillRuns(PeerName),
+    /// Another node answers at the address that the restored node would have.
+    #[error(
+        "a node answers at {0}, and would receive the commands for the restored one: choose another --address"
+    )]
+    AddressTaken(PeerName),
+    /// The search for running members cannot begin.
+    #[error("cannot ask whether the members of the backup still run: {0}")]
+    Search(io::Error),
 }
 
 /// These methods block. Pass the state machine with which the node would start.
@@ -55,12 +73,13 @@ impl NodeFile {
 
     /// Does what `rivven-cluster restore --unsafe --yes` does, and replaces everything in the database of a state on disk.
     ///
-    /// The node becomes the only voter, and writes after the backup are lost. The other members must never run again.
+    /// The node becomes the only voter, and writes and revocations after the backup are lost. For a drill, pass an
+    /// [independent](Backup::independent) backup to [`restore_backup`](Self::restore_backup).
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged. A node that has data is
-    /// unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
+    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, or if one of its members still answers.
+    /// A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(&self, machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
@@ -76,7 +95,8 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged or of another node.
+    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged or of another node, or if one of its
+    /// members still answers.
     pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
         if let Some(folder) = self.folder_for(&backup)? {
@@ -86,7 +106,13 @@ impl NodeFile {
         let backup = backup.for_owner(&owner)?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
-        Ok(backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?)
+        check_vacant(&folder)?;
+        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        check_none_answers(&backup, &credentials, &self.runnable.advertise_address)?;
+        let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
+        let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
+        self.begin_anew(lineage);
+        Ok(contents)
     }
 
     /// Prevents this node from starting until a restore succeeds, unless it has data. Returns whether it did.
@@ -103,13 +129,17 @@ impl NodeFile {
 
     /// Discards a failed or interrupted restore, as `rivven-cluster restore --abandon` does. Returns whether there was one.
     ///
-    /// The node can then start without data. Delete the database of a state on disk, too, which may have a part of the backup.
+    /// The node can then start without data, and one that is fresh from `init` has its founding record again. Delete the database of a state on disk, too, which may have a part of the backup.
     ///
     /// # Errors
     ///
     /// [`OfflineError::Storage`] if the data directory is in use or cannot be written.
     pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
-        abandon_restore_in(&self.runnable.data_dir)
+        let is_abandoned = abandon_restore_in(&self.runnable.data_dir)?;
+        if is_abandoned && self.is_new_founder() {
+            write_record(&SystemFolder::claim(&self.runnable.data_dir)?, &self.owner()?)?;
+        }
+        Ok(is_abandoned)
     }
 
     /// Checks that a backup can be restored as this node, or that the node's directory can be set up for it.
@@ -187,6 +217,9 @@ impl NodeFolder {
     ///
     /// Fails like [`begin_restore`](Self::begin_restore).
     pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
+        if self.file().exists() {
+            return NodeFile::read(&self.file())?.abandon_restore();
+        }
         abandon_restore_in(&self.data_dir()?)
     }
 
@@ -217,4 +250,22 @@ fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
 /// Adds the path of the backup to an error.
 fn at(path: &Path, error: &io::Error) -> BackupError {
     io::Error::new(error.kind(), format!("{}: {error}", redact_path(path).display())).into()
+}
+
+/// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent.
+pub(super) fn check_none_answers(
+    backup: &Backup<impl Read>,
+    credentials: &Credentials,
+    target: &PeerName,
+) -> Result<(), OfflineError> {
+    let members = if backup.is_independent() {
+        Vec::new()
+    } else {
+        backup.member_addresses().map_err(BackupError::from)?
+    };
+    match find_running(credentials, members.clone(), target).map_err(OfflineError::Search)? {
+        Some(address) if members.contains(&address) => Err(OfflineError::StillRuns(address)),
+        Some(address) => Err(OfflineError::AddressTaken(address)),
+        None => Ok(()),
+    }
 }

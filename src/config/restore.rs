@@ -8,10 +8,12 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
-use super::folder::{FILE, FolderError, NodeFolder, sync};
+use super::directive::ENROLLED;
+use super::file::NodeFile;
+use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
-use super::offline::OfflineError;
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
+use super::offline::{OfflineError, check_none_answers};
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
 use crate::base::id::PeerName;
@@ -31,13 +33,16 @@ pub struct RestoreOptions {
     /// Directory with the `ca.pem` and `ca.key` of the cluster. The default is `authority` in the node's directory.
     pub authority: Option<PathBuf>,
     /// Address at which other hosts reach the node. The default is that of an existing configuration file, or else of the backup.
+    ///
+    /// An [independent](Backup::independent) cluster never gets the address in the backup by default.
     pub address: Option<PeerName>,
     /// Settings for a new configuration file.
     pub node: NodeOptions,
 }
 
 impl NodeFolder {
-    /// Sets up the node of a backup in this directory, as the only voter of its cluster. The other members must never run again.
+    /// Sets up the node of a backup in this directory, as the only voter of its cluster. It supersedes the cluster of the
+    /// backup, unless it is [independent](Backup::independent).
     ///
     /// The directory may be empty, fresh from [`found`](Self::found), or without its data. It receives a copy of the CA, and
     /// certificates for the node, an operator and a client. An existing configuration file keeps its other settings, and files that
@@ -46,8 +51,8 @@ impl NodeFolder {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the directory has data, if the CA is missing or of another cluster, or if the backup is damaged. The
-    /// call can then be repeated. Until it succeeds, no node starts in a directory that had no data: see
+    /// [`OfflineError`] if the directory has data, if the CA is missing or of another cluster, if the backup is damaged, or if a
+    /// member of the backup still answers. The call can then be repeated. Until it succeeds, no node starts in a directory that had no data: see
     /// [`NodeFile::begin_restore`].
     pub fn restore(
         &self,
@@ -64,13 +69,18 @@ impl NodeFolder {
         backup.check_database()?;
         let owner = backup.owner().clone();
         let authority = self.authority_for(&owner, options)?;
-        let text = self.restored_text(&backup, earlier.as_ref(), options)?;
+        let address = self.restored_address(&backup, earlier.as_ref(), options)?;
+        let text = ENROLLED.add_to(&self.restored_text(&owner, &address, earlier.as_ref(), options)?);
         let data_dir = Settings::parse(&text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
         if earlier.is_none() && self.path().join(STAGED).exists() {
             restart_restore(&data)?;
         }
         check_vacant(&data)?;
+        let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
+        let credentials = Authority::read(&authority).and_then(|authority| authority.issue(identity));
+        check_none_answers(&backup, &credentials.map_err(FolderError::from)?, &address)?;
+        let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         self.write_credentials(&owner, &authority, &text)?;
         let prepare = || {
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
@@ -94,6 +104,7 @@ impl NodeFolder {
                 fs::rename(self.path().join(STAGED), self.file()).and_then(|()| sync(self.path()));
             published.map_err(|error| self.failed(error))?;
         }
+        NodeFile::read(&self.file())?.begin_anew(lineage);
         Ok(contents)
     }
 
@@ -125,19 +136,33 @@ impl NodeFolder {
         }
     }
 
-    /// Returns the configuration file of the restored node.
-    fn restored_text(
+    fn restored_address(
         &self,
         backup: &Backup<impl Read>,
         earlier: Option<&NodeFile>,
         options: &RestoreOptions,
-    ) -> Result<String, FolderError> {
+    ) -> Result<PeerName, FolderError> {
         let configured = earlier.map(|file| file.runnable.advertise_address.clone());
-        let address = options.address.clone().or(configured).or_else(|| backup.address());
+        let address = options
+            .address
+            .clone()
+            .or(configured)
+            .or_else(|| backup.address().filter(|_| !backup.is_independent()));
         let address =
             address.ok_or_else(|| self.occupied("needs an address for the node (`--address`)".to_owned()))?;
         template::check_address(&address).map_err(FolderError::Invalid)?;
-        let node = backup.owner().node;
+        Ok(address)
+    }
+
+    /// Returns the configuration file of the restored node.
+    fn restored_text(
+        &self,
+        owner: &Owner,
+        address: &PeerName,
+        earlier: Option<&NodeFile>,
+        options: &RestoreOptions,
+    ) -> Result<String, FolderError> {
+        let node = owner.node;
         let mut changes = template::placement(self.rack.as_deref(), false);
         let text = if let Some(NodeFile { settings, .. }) = earlier {
             let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| self.path().join(name));
@@ -145,7 +170,7 @@ impl NodeFolder {
                 settings,
                 &TlsPaths { ca, cert, key },
                 node,
-                &address,
+                address,
                 &[],
                 &options.node,
             ));
@@ -154,7 +179,7 @@ impl NodeFolder {
         } else {
             let shared =
                 SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-            template::write(node, &address, &[], &shared, &options.node)
+            template::write(node, address, &[], &shared, &options.node)
         };
         let changed = template::change(&text, &changes);
         changed.or_else(|| template::change(&template::spelled_out(&text)?, &changes)).ok_or_else(|| {

@@ -26,6 +26,10 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
         Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
         Event::RecordsRepaired { partition, offsets, from } => repair(*partition, offsets, *from),
+        Event::SnapshotRepaired { at } => {
+            tracing::warn!("the damaged snapshot at index {at} was saved again")
+        }
+        Event::SnapshotUnrepaired { reason } => tracing::error!("the damaged snapshot stays: {reason}"),
         Event::ManySeemGone => {
             tracing::warn!("many nodes seem to have failed at once: they are fenced one at a time");
         }

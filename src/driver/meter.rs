@@ -183,7 +183,7 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     gauge!("rivven_partitions").set(float(node.metadata().partitions()));
     gauge!("rivven_partitions_leaderless").set(float(node.metadata().leaderless_count()));
     if let Some(replicas) = node.replicas() {
-        export_replicas(replicas);
+        export_replicas(replicas, node.metadata());
     }
     // These totals come last, so that the others keep their places without them.
     if let Some(swim) = node.gossip() {
@@ -270,13 +270,14 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
     totals.export(&counter!("rivven_refutations_total"), *refutations);
 }
 
-fn export_replicas(replicas: &Replicas) {
+fn export_replicas(replicas: &Replicas, metadata: &crate::partition::metadata::Metadata) {
     let led = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let (mut leading, mut under_replicated, mut below_min) = (0, 0, 0);
-    for view in led.map(|(_, replica)| replica.view()) {
+    for (id, view) in led.map(|(id, replica)| (id, replica.view())) {
+        let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
         let in_sync = view.partition.in_sync.len();
         leading += 1;
-        under_replicated += usize::from(in_sync < view.partition.replicas.len());
+        under_replicated += usize::from(in_sync < view.partition.replicas.len().max(wanted));
         below_min += usize::from(in_sync < view.min_in_sync);
     }
     gauge!("rivven_replicas").set(float(replicas.iter().count()));

@@ -128,6 +128,9 @@ pub trait Transport {
     /// close the connections that fail [`Policy::check_revocations`]. The default does nothing.
     fn set_policy(&mut self, _policy: &Policy) {}
 
+    /// Receives the lineage of the cluster, once the node knows it: see [`NodeOutput::Lineage`]. The default does nothing.
+    fn set_lineage(&mut self, _lineage: crate::node::Lineage) {}
+
     /// Waits until the transport has failed permanently, for example because its socket broke, and returns the reason.
     ///
     /// The driver then stops with [`DriverError::Disconnected`]. The future must be cancel safe. The default
@@ -498,6 +501,7 @@ where
                 Some(NodeOutput::HangUp(name)) => self.transport.hang_up(&name),
                 Some(NodeOutput::Gossip(output)) => self.transport.gossip(output),
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
+                Some(NodeOutput::Lineage(lineage)) => self.transport.set_lineage(lineage),
                 Some(NodeOutput::Reply { id, reply }) => {
                     if let Some(reply_to) = self.callers.remove(&id) {
                         reply_to(reply.into());

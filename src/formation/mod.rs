@@ -32,7 +32,12 @@
 //! and that peer reports its state. The rejection is durable: the node stays `Joining`, and the cluster accepts no
 //! other disk under the ID of a member.
 //!
-//! # A node without peers
+//! # A founding record
+//!
+//! `init` writes the state `Pledged({1})` into the new store, before the node ever starts. A node that is restricted to such a
+//! [record](Founding) never pledges itself, so it founds no cluster after it has lost its disk, whoever it can reach.
+//!
+//! # A node without peers or record
 //!
 //! The first node of a cluster may list no peers, because the others joined later. If that node loses its disk, no
 //! listed peer can warn it, but the other members keep dialing it and send it greetings. A `Fresh` node therefore waits
@@ -65,6 +70,8 @@ use crate::base::rng::{Seed, Stream};
 use crate::base::time::Instant;
 
 pub use self::refusal::Refusal;
+#[doc(hidden)]
+pub use self::standing::Founding;
 pub use self::standing::{FormationState, VoterSet};
 
 /// How long a fresh node waits to be contacted by an existing cluster before it bootstraps a new one.
@@ -198,6 +205,8 @@ pub struct Formation {
     /// Member that treats this node as a member, but has not named its cluster.
     addressed_by: Option<NodeId>,
     own_address: OwnAddress,
+    /// Whether a fresh node may pledge to found a cluster.
+    may_pledge: bool,
     /// Time for which the node listens after its address has failed.
     cache_time: Duration,
     listening_time: Duration,
@@ -237,6 +246,7 @@ impl Formation {
             claimed_by: None,
             addressed_by: None,
             own_address: OwnAddress::Assumed,
+            may_pledge: true,
             cache_time: Duration::ZERO,
             listening_time: LISTENING_TIME,
             listens_until: now + LISTENING_TIME,
@@ -261,6 +271,11 @@ impl Formation {
         {
             self.refuse(Refusal::WasWiped { theirs: theirs.clone() });
         }
+    }
+
+    /// Keeps a fresh node from founding a cluster, unless `founding` is unrestricted.
+    pub(crate) fn restricted_to(self, founding: Founding) -> Formation {
+        Formation { may_pledge: founding == Founding::Unrestricted, ..self }
     }
 
     /// Sets how long the node waits to be contacted by an existing cluster. The default is [`LISTENING_TIME`].
@@ -406,7 +421,7 @@ impl Formation {
                         repairs: false,
                     }));
                 }
-                let Some(founders) = founders? else { return Ok(None) };
+                let Some(founders) = founders?.filter(|_| self.may_pledge) else { return Ok(None) };
                 let agreed = self.all_list_same_voters(&founders)?;
                 if self.now < self.listens_until {
                     return self.addressed_by.map_or(Ok(None), |peer| Err(Refusal::KnownAsMember { peer }));
@@ -546,7 +561,7 @@ impl Formation {
     }
 
     fn names(&self) -> Option<VoterSet> {
-        self.founders().ok().flatten()
+        self.founders().ok().flatten().filter(|_| self.may_pledge)
     }
 
     fn greet(&mut self, name: PeerName) {

@@ -56,6 +56,19 @@ impl core::fmt::Display for VoterSet {
     }
 }
 
+/// What entitles a node to found a cluster.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Founding {
+    /// An empty store does, unless the node hears of an existing cluster.
+    #[default]
+    Unrestricted,
+    /// Only the founding record in its store does.
+    ByRecord,
+    /// Nothing does. The node has been a member, so a founding record is a copy of one that was used.
+    Never,
+}
+
 /// The bootstrap state of a node. The node persists it before it reports it to any peer.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum FormationState {

@@ -51,7 +51,7 @@
 //! | `requests` | Permissions, pending proposals and reads, forwarding, waiting queries, and scheduling replies |
 //! | `executor` | Running the state machine on another thread |
 //! | `snapshots` | Building, saving and transferring snapshots, and the transfer of a state on disk |
-//! | `membership` | Joining, promoting learners, connections, gossip, fitness to lead, graceful shutdown, and detecting a second cluster |
+//! | `membership` | Joining, promoting learners, connections, gossip, fitness to lead, graceful shutdown, lineages, and detecting a second cluster |
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
 //! | `time` | Cluster time, and expiring sessions and firing timers in an idle cluster |
 //! | `upgrades` | Feature levels, and negotiating the version of the state machine |
@@ -93,7 +93,7 @@ use crate::base::id::BootId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::formation::{self, Formation};
+use crate::formation::{self, Formation, Founding};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
 pub use self::api::Said;
@@ -123,6 +123,7 @@ pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 pub(crate) use self::requests::authority::Rank;
 pub use crate::cluster_state::about::{Difference, MachineStatus};
 pub use crate::cluster_state::enrollment::{JoinStage, PendingJoin};
+pub use crate::cluster_state::lineage::{Lineage, LineageError, Superseded};
 
 /// Renamed to [`SnapshotMeta`].
 #[deprecated(note = "renamed to `SnapshotMeta`")]
@@ -191,6 +192,23 @@ impl<S: StateMachine> Node<S> {
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
+        Node::start_with(Founding::Unrestricted, config, seed, durable, state_machine, now)
+    }
+
+    /// Starts a node like [`Node::start`], and restricts when it may found a cluster.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the node can neither found a cluster nor ask a peer to join one.
+    #[doc(hidden)]
+    pub fn start_with(
+        founding: Founding,
+        config: Config,
+        seed: Seed,
+        durable: Durable,
+        state_machine: S,
+        now: Instant,
+    ) -> Result<Node<S>, StartError> {
         let config = config.checked()?;
         if let Some(gossip) = &config.gossip {
             gossip.plan(config.id, durable.boot, Vec::new()).validate()?;
@@ -202,7 +220,10 @@ impl<S: StateMachine> Node<S> {
         if durable.standing == formation::FormationState::Removed {
             return Err(StartError::Removed);
         }
-        let formation = start_formation(&config, durable.standing, seed, now);
+        if let Some(superseded) = durable.superseded() {
+            return Err(superseded.into());
+        }
+        let formation = start_formation(&config, founding, durable.standing, seed, now)?;
         let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
         let database = state_machine.stored().map(|stored| stored.handle().clone());
         if formation.is_founding() && !config.peers.is_empty() {
@@ -288,6 +309,7 @@ impl<S: StateMachine> Node<S> {
     fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
         self.host.forget_initial_state();
         self.cx.access.read(&recovered.entries);
+        self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
         if self.cx.is_offloaded
@@ -306,8 +328,15 @@ impl<S: StateMachine> Node<S> {
         self.state.each(|part| part.handle_halt(&mut self.cx));
         self.abandon_read_only_calls(true);
         self.abandon_answers();
-        self.cx.event(Event::Halted { reason: reason.clone() });
         self.halted = Some(reason);
+        self.report_halt();
+    }
+
+    /// Reports the halt, unless its reason has yet to become durable.
+    fn report_halt(&mut self) {
+        if let Some(reason) = self.halted().cloned() {
+            self.cx.event(Event::Halted { reason });
+        }
     }
 
     fn note_time(&mut self, now: Instant) {
@@ -333,6 +362,8 @@ impl<S: StateMachine> Node<S> {
         if self.halted.is_some() {
             if let Incoming::Request { id, .. } = incoming {
                 self.cx.refuse_request(id, Rejection::Halted);
+            } else if let Incoming::Local(LocalInput::Store(result)) = incoming {
+                self.continue_last_write(&result);
             }
             return;
         }
@@ -370,7 +401,8 @@ impl<S: StateMachine> Node<S> {
         self.review_leadership();
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
-            self.state.diagnosis.review(&mut self.cx, ready);
+            let other_cluster = self.state.lineages.problem(&self.cx);
+            self.state.diagnosis.review(&mut self.cx, ready, other_cluster);
         }
         self.consider_snapshot();
         self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_ref());
@@ -425,15 +457,22 @@ impl<S> fmt::Debug for Node<S> {
 
 fn start_formation(
     config: &Config,
+    founding: Founding,
     standing: formation::FormationState,
     seed: Seed,
     now: Instant,
-) -> Formation {
+) -> Result<Formation, StartError> {
+    let is_used = founding == Founding::Never && standing.is_founding();
+    let standing = if is_used { formation::FormationState::Fresh } else { standing };
     let (address, peers) = (config.address.clone(), config.peers.clone());
-    let formation = Formation::start(config.id, address, peers, standing, seed, now);
+    if founding != Founding::Unrestricted && standing == formation::FormationState::Fresh && peers.is_empty()
+    {
+        return Err(StartError::NoFoundingRecord);
+    }
+    let formation = Formation::start(config.id, address, peers, standing, seed, now).restricted_to(founding);
     let cache_time = config.limits.address_cache_time;
     let formation = if cache_time.is_zero() { formation } else { formation.proving_address(cache_time) };
-    formation.listening_for(config.limits.founding_delay)
+    Ok(formation.listening_for(config.limits.founding_delay))
 }
 
 /// Returns the boot number of this start. A node that has lost its boot numbers draws one that no earlier start can

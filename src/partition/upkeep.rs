@@ -62,6 +62,8 @@ pub struct Scrubbed {
     pub has_suspects: bool,
     /// Whether the store needs a snapshot before it can discard a damaged file.
     pub wants_snapshot: bool,
+    /// Whether the current snapshot is unreadable. The node saves it again.
+    pub is_snapshot_damaged: bool,
 }
 
 /// Disjoint ranges of offsets in the logs of partitions.

@@ -110,7 +110,10 @@ pub(crate) use self::tls::{
     credentials::{read_pem, unreadable, unwritable},
 };
 #[cfg(feature = "config-base")]
-pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, join::inspection::Inspection};
+pub(crate) use self::{
+    client::expectations::LocalAddress, connection::socket::bind as bind_socket, join::Setting,
+    join::inspection::Inspection,
+};
 #[doc(hidden)]
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
 #[doc(hidden)]

@@ -107,7 +107,7 @@ pub(super) fn is_lost(error: &io::Error) -> bool {
 }
 
 /// Converts an error of a directory.
-pub(super) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
+pub(crate) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
     StorageError::Failed { place: folder.place(), reason: error.to_string() }
 }
 

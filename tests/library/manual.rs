@@ -10,9 +10,9 @@ use crate::help::Program;
 use crate::pages::{Page, assert_none, files, pages, read, root, words};
 
 /// Last words of the dotted names that are files or certificates, and not YAML keys.
-const SUFFIXES: [&str; 15] = [
-    "begun", "client", "html", "json", "key", "md", "members", "operator", "pem", "rivven", "rs", "toml",
-    "txt", "yaml", "yml",
+const SUFFIXES: [&str; 16] = [
+    "begun", "client", "html", "json", "key", "lineage", "md", "members", "operator", "pem", "rivven", "rs",
+    "toml", "txt", "yaml", "yml",
 ];
 /// First words of the dotted names that are Rust expressions or settings of Kafka.
 const PREFIXES: [&str; 2] = ["context", "min"];

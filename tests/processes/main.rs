@@ -16,6 +16,7 @@ mod founding;
 mod hosts;
 mod http_service;
 mod kv_cli;
+mod lineage;
 mod lock_holders;
 mod members_cli;
 mod partitions_cli;

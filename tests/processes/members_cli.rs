@@ -23,7 +23,7 @@ impl Nodes {
         });
     }
 
-    fn ends(&mut self, node: u64) -> Option<i32> {
+    pub fn ends(&mut self, node: u64) -> Option<i32> {
         let status = until("the exit", || self.processes.get_mut(&node)?.try_wait().expect("it is ours"));
         self.processes.remove(&node);
         status.code()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::Lineage;
 use rivven_cluster::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, Environment, PartitionManager, PartitionSettings,
 };
@@ -39,6 +40,7 @@ pub struct Cluster {
     pub addresses: Vec<PeerName>,
     pub credentials: Credentials,
     files: CredentialFiles,
+    pub lineage: Option<Lineage>,
     /// The configuration of a node, unless the options name the file of a client.
     pub node: Option<NodeFile>,
 }
@@ -63,14 +65,20 @@ impl Access {
             if let (None, Some(holder)) = (own, &self.operator) {
                 [files.certificate, files.key] = ["pem", "key"].map(|it| holder.with_added_extension(it));
             }
-            let addresses = ClientFile::read(path)?.addresses;
-            return Ok(Cluster { addresses, credentials: files.read()?, files, node: None });
+            let ClientFile { addresses, lineage, .. } = ClientFile::read(path)?;
+            return Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None });
         }
         let node = NodeFile::read(&self.config)?;
         let tls = &node.runnable.tls;
         let files = self.operator.as_ref().map_or_else(|| tls.files(), |holder| files_of(holder, tls));
         let credentials = node.settings.credentials(&self.config, &files)?;
-        Ok(Cluster { addresses: node.addresses(), credentials, files, node: Some(node) })
+        Ok(Cluster {
+            addresses: node.addresses(),
+            credentials,
+            files,
+            lineage: node.lineage(),
+            node: Some(node),
+        })
     }
 
     /// Opens a client that discovers the leader.
@@ -80,13 +88,17 @@ impl Access {
 
     /// Opens such a client with another timeout.
     pub fn client_with(&self, timeout: Duration) -> Result<Client, Failure> {
-        let Cluster { addresses, credentials, files, node } = self.cluster()?;
+        let Cluster { addresses, credentials, files, lineage, node } = self.cluster()?;
         let environment = Environment::for_client()?;
         let config = ClientConfig { addresses, timeout };
         let client = Client::open(&environment, &credentials, config)?;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        if let Some(lineage) = lineage {
+            client.expect_lineage(lineage);
+        }
         let Some(file) = node else { return Ok(client) };
+        file.direct(&client);
         let asks = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.

@@ -10,7 +10,9 @@ use rivven_cluster::config::{ClientFile, NodeFile};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
-use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
+use rivven_cluster::quic::{
+    Client, ClientConfig, CredentialFiles, Credentials, Environment, OnlineBackupError,
+};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
@@ -207,13 +209,13 @@ impl Options {
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
         {
-            let ClientFile { addresses, credentials, .. } = ClientFile::read(path)?;
-            let addresses = if members.is_empty() { addresses } else { members.to_vec() };
-            return Ok(Client::open(
-                &Environment::for_client()?,
-                &credentials,
-                ClientConfig { addresses, timeout: self.timeout },
-            )?);
+            let ClientFile { addresses, credentials, lineage, .. } = ClientFile::read(path)?;
+            let client =
+                self.open(&credentials, if members.is_empty() { addresses } else { members.to_vec() })?;
+            if let Some(lineage) = lineage {
+                client.expect_lineage(lineage);
+            }
+            return Ok(client);
         }
         let (certificate, key) = (holder.with_added_extension("pem"), holder.with_added_extension("key"));
         if !certificate.exists() {
@@ -222,18 +224,22 @@ impl Options {
                 certificate.display()
             )));
         }
-        let (files, mut addresses) = if members.is_empty() || config.exists() {
-            let node = NodeFile::read(config)?;
-            (file::files_of(&holder, &node.runnable.tls), node.addresses())
-        } else {
-            (CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key }, Vec::new())
-        };
-        if !members.is_empty() {
-            addresses = members.to_vec();
+        if !members.is_empty() && !config.exists() {
+            let files = CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key };
+            return self.open(&files.read()?, members.to_vec());
         }
+        let node = NodeFile::read(config)?;
+        let credentials = file::files_of(&holder, &node.runnable.tls).read()?;
+        let client =
+            self.open(&credentials, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
+        node.direct(&client);
+        Ok(client)
+    }
+
+    fn open(&self, credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, Failure> {
         Ok(Client::open(
             &Environment::for_client()?,
-            &files.read()?,
+            credentials,
             ClientConfig { addresses, timeout: self.timeout },
         )?)
     }

@@ -149,8 +149,12 @@ fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
         DataState::Removed => return Err(StartError::Removed.to_string()),
         DataState::Empty if path.exists() => "it is empty".to_owned(),
         DataState::Empty => "it will be created".to_owned(),
-        // The node deals with damage when it starts.
-        DataState::Damaged(reason) => reason.clone(),
+        DataState::Superseded(superseded) => return Err(superseded.to_string()),
+        DataState::Damaged(reason) => {
+            return Err(format!(
+                "{reason}; a start quarantines this store, and `salvage` reads what is left"
+            ));
+        }
         DataState::NotJoined => format!("node {node} has run in it, and has not joined a cluster yet"),
         DataState::Member => format!("it contains the data of node {node}"),
         _ => "it is readable".to_owned(),

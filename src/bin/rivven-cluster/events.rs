@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Event;
+use rivven_cluster::raft::Membership;
 use rivven_cluster::swim;
 
 use crate::lines::EVENTS;
@@ -38,15 +39,7 @@ fn describe(event: &Event) -> String {
         }
         Event::FormationRefused(refusal) => format!("operator action required: {refusal}"),
         Event::TakenIn => "this node has joined the cluster".to_owned(),
-        Event::Membership(membership) => {
-            let list = |nodes: &BTreeSet<NodeId>| {
-                let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-                nodes.join(", ")
-            };
-            let (voters, learners) = (list(membership.voters()), list(membership.learners()));
-            let joint = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
-            format!("voters are {voters}{joint}; learners are {learners}")
-        }
+        Event::Membership(membership) => describe_membership(membership),
         Event::Standing(standing) => {
             let leader =
                 standing.leader.map_or("no leader".to_owned(), |leader| format!("node {leader} leads"));
@@ -67,6 +60,8 @@ fn describe(event: &Event) -> String {
             "the damaged records from offset {} of partition {} of topic {} were repaired from node {from}",
             offsets.start, partition.number, partition.topic
         ),
+        Event::SnapshotRepaired { at, .. } => format!("the damaged snapshot at index {at} was saved again"),
+        Event::SnapshotUnrepaired { reason, .. } => format!("ALARM: the damaged snapshot stays: {reason}"),
         Event::Diverged(difference) => format!("ALARM: {difference}"),
         Event::StateUnreadable { at, reason } => {
             format!("ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}")
@@ -100,6 +95,16 @@ fn describe(event: &Event) -> String {
         Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
         other => format!("{other:?}"),
     }
+}
+
+fn describe_membership(membership: &Membership) -> String {
+    let list = |nodes: &BTreeSet<NodeId>| {
+        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        nodes.join(", ")
+    };
+    let (voters, learners) = (list(membership.voters()), list(membership.learners()));
+    let joint = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
+    format!("voters are {voters}{joint}; learners are {learners}")
 }
 
 fn describe_gossip(event: swim::Event) -> String {

@@ -50,6 +50,7 @@ struct Report<'a> {
     healthy: bool,
     leader: Option<NodeId>,
     members: Vec<Member<'a>>,
+    suspended: &'a [NodeId],
     pending_joins: &'a [PendingJoin],
     leaderless_partitions: usize,
     under_replicated_partitions: usize,
@@ -97,6 +98,7 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
         healthy: health.is_healthy(),
         leader: *leader,
         members: members.iter().map(Member::from).collect(),
+        suspended: &health.suspended,
         pending_joins,
         leaderless_partitions: *leaderless,
         under_replicated_partitions: *under_replicated,
@@ -133,6 +135,9 @@ fn print(report: &Report<'_>) {
         for problem in problems.iter() {
             println!("node {node} reports: {}", problem.message);
         }
+    }
+    for node in report.suspended {
+        println!("node {node} is missing: it is suspended because of a damaged disk");
     }
     for join in report.pending_joins {
         println!("pending: {join}");

@@ -13,7 +13,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Cluster administration",
         &["member", "token", "certs", "access", "transfer", "leave", "node", "plan", "snapshot"],
     ),
-    ("Offline tools and recovery", &["inspect", "verify", "backup", "restore", "recover", "salvage"]),
+    (
+        "Offline tools and recovery",
+        &["inspect", "verify", "backup", "restore", "recover", "resume", "salvage"],
+    ),
     ("Diagnostics", &["check", "explain", "monitoring", "record", "bench"]),
     ("Other", &["completions", "help"]),
 ];

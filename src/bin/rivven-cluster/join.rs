@@ -48,7 +48,7 @@ impl Target {
 
 /// Set up the first node of a new cluster.
 ///
-/// Creates a CA, certificates and a configuration file, and prints the `join` command for the other hosts. Start the
+/// Creates a CA, certificates, a configuration file and the founding record, and prints the `join` command for the other hosts. Start the
 /// node with `run`.
 #[derive(clap::Args)]
 pub struct InitOptions {
@@ -58,6 +58,9 @@ pub struct InitOptions {
     /// Address at which other hosts reach this node, as host:port. Gossip uses this UDP port plus 1000.
     #[arg(long, value_parser = reachable)]
     address: PeerName,
+    /// Use the CA in DIR/authority although it has founded a cluster. Each cluster then accepts the certificates of the other.
+    #[arg(long)]
+    reuse_ca: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -125,8 +128,9 @@ pub fn reachable(text: &str) -> Result<PeerName, String> {
 }
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
-    let (InitOptions { cluster, address, target }, (folder, node)) =
+    let (InitOptions { cluster, address, reuse_ca, target }, (folder, node)) =
         (options, options.target.open(false, true)?);
+    let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
     let token = folder.found(cluster, address, &node)?;
     check::warn(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));

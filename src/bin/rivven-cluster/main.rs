@@ -45,6 +45,7 @@ mod record;
 mod records;
 mod recover;
 mod restore;
+mod resume;
 mod run;
 mod signals;
 mod snapshot;
@@ -110,6 +111,7 @@ enum Command {
     Transfer(members::TransferOptions),
     Leave(members::LeaveOptions),
     Recover(recover::Options),
+    Resume(resume::Options),
     #[command(visible_alias = "dump-recording")]
     Record(record::Options),
     Snapshot(snapshot::Options),
@@ -230,6 +232,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Transfer(options) => members::transfer(&options).await,
         Command::Leave(options) => members::leave(&options).await,
         Command::Recover(options) => recover::recover(&options),
+        Command::Resume(options) => resume::resume(&options),
         Command::Record(options) => record::record(&options).await,
         Command::Snapshot(options) => snapshot::snapshot(&options).await,
         Command::Inspect(options) => offline::inspect(&options),

@@ -199,8 +199,8 @@ const ALERTS: &[Alert] = &[
         "RivvenPartitionsUnderReplicated",
         "rivven_partitions_under_replicated > 0",
         "5m",
-        "Some partitions have replicas outside the ISR.",
-        "Start the nodes that are down, or replace them.",
+        "Some partitions have replicas outside the ISR, or fewer than their topics ask for.",
+        "Start the nodes that are down, replace them, or add nodes.",
     ),
     warning(
         "RivvenDiskSlow",
@@ -236,6 +236,20 @@ const ALERTS: &[Alert] = &[
         "5m",
         "A node stays behind the leader, or is unready for another reason.",
         "`health` names the node and the reason.",
+    ),
+    critical(
+        "RivvenOtherCluster",
+        "rivven_problems{kind=\"other_cluster\"} > 0",
+        "30s",
+        "A second cluster with this name and CA runs, or a member that a recovery has left behind.",
+        "`status` names its node. Stop the side that you do not want.",
+    ),
+    warning(
+        "RivvenMemberSuspended",
+        "rivven_problems{kind=\"suspended\"} > 0",
+        "5m",
+        "A member has quarantined its store, and has not returned.",
+        "`health` names the node. Start it, or replace it.",
     ),
     warning(
         "RivvenLeaderUnstable",

@@ -252,7 +252,8 @@ impl Issuance {
         let path = out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         check_replaceable(&path, name)?;
         let addresses = if addresses.is_empty() { cluster.addresses } else { addresses.clone() };
-        let file = ClientFile::new(addresses, credentials);
+        let mut file = ClientFile::new(addresses, credentials);
+        file.lineage = cluster.lineage;
         file.write(&path)?;
         let (id, until) = (file.credentials.sender().certificate, file.credentials.expires());
         let until = until.and_then(|until| OffsetDateTime::from_unix_timestamp(until.try_into().ok()?).ok());

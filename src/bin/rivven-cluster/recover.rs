@@ -3,11 +3,11 @@
 use std::io::{BufRead, Write};
 use std::path::PathBuf;
 
+use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::{Clock as _, Owner, SegmentStorage, Storage, SystemFolder, TokioClock};
-use rivven_cluster::node::{ForcedRecovery, Holdings};
+use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
-use crate::file::load;
 use crate::offline::check_whole;
 use crate::output::Failure;
 
@@ -29,15 +29,16 @@ pub struct Options {
 }
 
 pub fn recover(options: &Options) -> Result<(), Failure> {
-    let (settings, runnable, credentials) = load(&options.config)?;
-    let owner = Owner { cluster: credentials.identity().cluster.clone(), node: settings.node_id };
-    let folder = SystemFolder::claim(&runnable.data_dir)?;
-    check_whole(&folder)?;
-    let salt = system_entropy()?.stream("segment salt", 0).draw();
-    let mut storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
+    let file = NodeFile::read(&options.config)?;
+    let (owner, mut storage) = open_to_write(&file)?;
     let durable = storage.recover()?;
-    let survivor = durable.survive_at(settings.node_id, TokioClock::start().wall())?;
+    let survivor = durable.survive_at(owner.node, TokioClock::start().wall())?;
     explain(&owner, &survivor, BEFORE_CONFIRMING)?;
+    if let Some(Superseded { by, .. }) = durable.superseded() {
+        println!(
+            "The generation {by} has stopped this node. Its nodes stop in turn when they meet this one."
+        );
+    }
     if durable.refers_to_database() {
         println!(
             "The state is in a database. Verify it with the node's own binary first: a node that was still"
@@ -48,19 +49,32 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
         return Err(Failure("nothing was changed".to_owned()));
     }
     storage.write(&survivor.batch)?;
+    // The node records it at its start, too.
+    let _ = survivor.lineage(owner.node).map(|lineage| file.remember_lineage(lineage));
     println!("node {} is now the only voter. {NEXT}", owner.node);
     Ok(())
+}
+
+/// Opens the store of a stopped node.
+pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
+    let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
+    let owner = Owner { cluster: credentials.identity().cluster.clone(), node: file.settings.node_id };
+    let folder = SystemFolder::claim(&file.runnable.data_dir)?;
+    check_whole(&folder)?;
+    let salt = system_entropy()?.stream("segment salt", 0).draw();
+    let storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
+    Ok((owner, storage))
 }
 
 /// Steps that come before the confirmation if the cluster had other members.
 const BEFORE_CONFIRMING: &str = "Before you confirm:
   1. Stop all surviving nodes, and make sure that their wall clocks are correct.
   2. Run `recover` on each of them without confirming. Compare the output, and choose one node.
-  3. Empty the data directories of all other members.
+  3. Keep all other members from starting, as far as you can reach their hosts.
   4. Run `recover` on the chosen node again, and confirm.";
 
 /// Next steps for the operator of a node that is the only voter.
-pub const NEXT: &str = "Start it, add nodes with new IDs and empty data directories, and replicate its partitions with `plan start`";
+pub const NEXT: &str = "Start it, and add nodes with new IDs and empty data directories. They get its partitions, and `plan start` spreads the leaders";
 
 /// Maximum number of partitions that a message names.
 const NAMED_MAX: usize = 20;
@@ -91,7 +105,7 @@ fn explain_partitions(holdings: &Holdings) {
     }
 }
 
-/// Prints what the remaining node keeps, and what is lost. If there were other members, `advice` follows.
+/// Prints what the remaining node keeps, and what is lost. If there were other members, `advice` follows, unless it is empty.
 pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result<(), Failure> {
     let list = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
     let members = &survivor.members;
@@ -108,10 +122,13 @@ pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result
         "It becomes the only voter, with the only copy of each partition. Its whole log then counts as committed."
     );
     println!("LOST: acknowledged commands after index {} in the logs of other nodes.", survivor.last);
+    println!("LOST: revocations and restrictions after that index. Repeat them with `access`.");
     let others = list(&mut others.map(|node| node.to_string()));
-    if !others.is_empty() {
-        println!("NEVER START AGAIN: {others}. If one of them still runs and reaches a quorum, there");
-        println!("will be two clusters (split brain).");
+    if !others.is_empty() && !advice.is_empty() {
+        println!("NEVER START AGAIN: {others}. If they run and have a quorum, there will be two clusters");
+        let end =
+            if survivor.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };
+        println!("(split brain){end}.");
         println!("{advice}");
     }
     Ok(())

@@ -5,10 +5,13 @@ use std::io::{self, BufReader, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rivven_cluster::access::Revocation;
 use rivven_cluster::config::{NodeFile, NodeFolder, OfflineError, RestoreOptions};
 use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::system_entropy;
 
 use crate::output::Failure;
 use crate::recover::{NEXT, explain, is_confirmed};
@@ -19,8 +22,8 @@ use crate::{file, join, values};
 /// In an empty directory or one that `init` has just created, this sets up the whole node: its configuration file, its certificates
 /// and its data. With the file of a manually configured node, it restores only the data.
 ///
-/// The node becomes the only voter. The other members in the backup must never run again. The command shows what may be lost, and
-/// asks for confirmation.
+/// The node becomes the only voter, and supersedes the cluster of the backup. So the command refuses while a member of the backup
+/// answers, unless --independent is given. It shows what may be lost, and asks for confirmation.
 ///
 /// After a restore has failed, a node without data does not start, because it would bootstrap an empty cluster. Repeat the restore,
 /// or use --abandon. A data directory that has data is never changed.
@@ -44,6 +47,9 @@ pub struct Options {
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
+    /// Create a cluster with another ID, which can run beside that of the backup, as for a drill.
+    #[arg(long)]
+    independent: bool,
     /// Accept the loss of writes made after the backup, and split brain if other members still run.
     #[arg(long, required_unless_present = "abandon")]
     r#unsafe: bool,
@@ -51,7 +57,7 @@ pub struct Options {
     #[arg(long)]
     yes: bool,
     /// Discard a restore that has failed or was interrupted, so that the node can start without data.
-    #[arg(long, conflicts_with_all = ["from", "authority", "address", "metrics"])]
+    #[arg(long, conflicts_with_all = ["from", "authority", "address", "metrics", "independent"])]
     abandon: bool,
 }
 
@@ -103,7 +109,8 @@ fn abandon(config: &Path) -> Result<(), Failure> {
     let data_dir = data_dir.display();
     if is_abandoned {
         println!(
-            "the restore is abandoned, and {data_dir} has no data. A node that starts there can bootstrap an empty cluster"
+            "the restore is abandoned, and {data_dir} has no data. A node that starts there can bootstrap an empty cluster if it \
+             is fresh from `init`, was set up by hand, or runs with --found"
         );
     } else {
         println!("{data_dir} contains no unfinished restore; nothing was changed");
@@ -132,29 +139,25 @@ fn confirm_and_restore(
         let input = BufReader::new(input(from).map_err(|error| at(&error))?);
         let backup = Backup::read(input).map_err(|error| at(&error))?;
         backup.check_database()?;
+        let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
         match configured {
             Some(file) => file.adopt_backup(backup).map_err(|error| at(&error)),
-            None => Ok(backup),
+            None => Ok::<_, Failure>(backup),
         }
     };
     let backup = open()?;
     let owner = backup.owner().clone();
-    if configured.is_none() && !config.ends_with("node.yaml") {
-        let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
-                      existing file with --config, and omit --authority, --address and --metrics";
-        return Err(Failure(format!("{}: {advice}", config.display())));
-    }
-    if let Some(data_dir) = existing.map(|file| &file.runnable.data_dir).filter(|path| path.exists()) {
-        check_vacant(&SystemFolder::look(data_dir)?)?;
-    }
+    check_target(options, config, existing, &backup)?;
+    let (advice, survivor) =
+        (if options.independent { "" } else { ONLY_IF_ALL_ARE_LOST }, backup.survivor()?);
     if from.is_file() && from != Path::new("-") {
         let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
-        explain(&owner, &recovery, ONLY_IF_ALL_ARE_LOST)?;
+        explain(&owner, &recovery, advice)?;
         for gap in gaps.iter() {
             println!("LOST: {gap}");
         }
     } else {
-        explain(&owner, &backup.survivor()?, ONLY_IF_ALL_ARE_LOST)?;
+        explain(&owner, &survivor, advice)?;
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
     }
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
@@ -181,7 +184,36 @@ fn confirm_and_restore(
              up the whole node, empty the data directory and repeat this with --authority."
         );
     }
+    let operator = Revocation::Name(Caller::Operator.into());
+    if survivor.policy().is_some_and(|policy| policy.revocations().any(|it| *it == operator)) {
+        println!(
+            "The name `operator` is revoked, so operator.pem does not work. Use the file of a named operator with --operator, or \
+             create one with `access issue`."
+        );
+    }
     Ok(Outcome::Restored)
+}
+
+/// Checks what can be checked before the confirmation.
+fn check_target(
+    options: &Options,
+    config: &Path,
+    existing: Option<&NodeFile>,
+    backup: &Backup<impl Read>,
+) -> Result<(), Failure> {
+    if (existing.is_none() || options.sets_node_up()) && !config.ends_with("node.yaml") {
+        let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
+                      existing file with --config, and omit --authority, --address and --metrics";
+        return Err(Failure(format!("{}: {advice}", config.display())));
+    }
+    if existing.is_none() && options.address.is_none() && (options.independent || backup.address().is_none())
+    {
+        return Err(Failure("the restored node needs an address: pass --address".to_owned()));
+    }
+    if let Some(data_dir) = existing.map(|file| &file.runnable.data_dir).filter(|path| path.exists()) {
+        check_vacant(&SystemFolder::look(data_dir)?)?;
+    }
+    Ok(())
 }
 
 fn input(from: &Path) -> io::Result<Box<dyn Read>> {

@@ -35,7 +35,7 @@ pub struct Options {
     /// Print events as JSON, one object per line.
     #[arg(long)]
     json: bool,
-    /// Bootstrap a new cluster even if the node is not yet reachable at its advertised address.
+    /// Bootstrap a new cluster even without a founding record, or if the node is not yet reachable at its advertised address.
     ///
     /// Use this only for a node without peers, and never for a node that has lost its disk.
     #[arg(long)]

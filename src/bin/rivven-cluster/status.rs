@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::{LogIndex, NodeId};
@@ -13,7 +14,7 @@ use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use crate::file::{files_of, settings};
+use crate::file::files_of;
 use crate::health::ProblemJson;
 use crate::output::{Failure, print_json};
 
@@ -43,16 +44,18 @@ pub struct Options {
 }
 
 pub async fn status(options: &Options) -> Result<(), Failure> {
-    let (settings, runnable) = settings(&options.config)?;
+    let file = NodeFile::read(&options.config)?;
+    let NodeFile { settings, runnable, .. } = &file;
     let files = match &options.operator {
         Some(holder) => files_of(holder, &runnable.tls),
         None => runnable.tls.files(),
     };
     let credentials = settings.credentials(&options.config, &files)?;
-    let address = runnable.advertise_address;
+    let address = runnable.advertise_address.clone();
     let patience = Duration::from_secs(options.timeout);
     let config = ClientConfig { addresses: vec![address.clone()], timeout: patience };
     let client = Client::open(&Environment::for_client()?, &credentials, config)?;
+    file.direct(&client);
     let mut last = "it does not answer".to_owned();
     let status = timeout(patience, async {
         loop {
@@ -92,6 +95,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             state_bytes_fetched,
             unfitness: health.as_ref().and_then(|health| health.unfitness),
             priority: health.as_ref().map(|health| health.priority).filter(|priority| *priority > 0),
+            lineage: health.as_ref().and_then(|health| Some(health.lineage?.to_string())),
             problems: problems.iter().map(ProblemJson::from).collect(),
         })?;
     } else {
@@ -119,6 +123,9 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
 
 fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
     if let Some(health) = health {
+        if let Some(lineage) = health.lineage {
+            println!("lineage    {lineage}");
+        }
         if !health.write_time.is_zero() {
             println!("disk       the last write took {} ms", health.write_time.as_millis());
         }
@@ -169,6 +176,8 @@ struct StatusJson<'a> {
     unfitness: Option<Unfitness>,
     #[serde(skip_serializing_if = "Option::is_none")]
     priority: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lineage: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<ProblemJson>,
 }

@@ -4,12 +4,13 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [descent] │ state machine
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
 //! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
-//! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on.
+//! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on. The rest of
+//! its [lineage](crate::node::Lineage) follows from level 6 on.
 
 mod dry_run;
 mod effect;
@@ -26,6 +27,7 @@ use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
+use crate::cluster_state::lineage::{Descent, Lineage, Loss, Succession, last_id_before};
 use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, LEASES, Sessions, commands_only, time_of_cluster_entry,
 };
@@ -54,6 +56,7 @@ pub struct ClusterState {
     enrollment: Enrollment,
     id: Option<ClusterId>,
     policy: Policy,
+    descent: Option<Descent>,
 }
 
 impl ClusterState {
@@ -87,10 +90,24 @@ impl ClusterState {
         self.rules.as_ref()
     }
 
-    /// Returns the ID of the cluster, or `None` without partitioning or below feature level 5.
+    /// Returns the ID of the cluster, or `None` if it has none yet.
     #[must_use]
     pub fn id(&self) -> Option<ClusterId> {
         self.id
+    }
+
+    /// Returns the lineage of the cluster, or `None` below feature level 6.
+    #[must_use]
+    pub fn lineage(&self) -> Option<Lineage> {
+        Some(Lineage::new(self.id?, self.descent.as_ref()?.generation))
+    }
+
+    pub(crate) fn descent(&self) -> Option<&Descent> {
+        self.descent.as_ref()
+    }
+
+    pub(crate) fn loss(&self) -> Option<&Loss> {
+        self.descent.as_ref()?.loss.as_ref()
     }
 
     /// Returns the restrictions and revocations.
@@ -164,6 +181,9 @@ impl ClusterState {
                 self.enrollment.apply(time.elapsed(), change);
             } else if let Call::Control(ControlEntry::Identify(id)) = wanted {
                 self.id.get_or_insert(*id);
+            } else if let Call::Control(ControlEntry::BeginLineage(id)) = wanted {
+                self.id.get_or_insert(*id);
+                self.descent.get_or_insert_with(|| Descent::gained_at(at.index));
             } else if let Call::Control(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
             }
@@ -186,6 +206,23 @@ impl ClusterState {
         for node in change.leavers() {
             self.directory.forget(node);
         }
+    }
+
+    /// Begins the next generation with `survivor`, at index `at`. [`keep_only`](Self::keep_only) must follow.
+    pub(crate) fn succeed(&mut self, at: LogIndex, survivor: NodeId, succession: &Succession, nonce: u32) {
+        self.id = self.id.map(|id| succession.new_id.unwrap_or(id));
+        let Some(earlier) = self.descent.take() else { return };
+        let generation = earlier.next_generation(at, succession, nonce);
+        let assigns_ids = self.enrollment != Enrollment::default()
+            || earlier.loss.as_ref().is_some_and(|loss| loss.last_assigned.is_some());
+        let last_assigned = last_id_before(at).max(self.enrollment.last).filter(|_| assigns_ids);
+        let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
+        let former = members.map(|(node, listing)| (node, listing.address.clone())).collect();
+        let mut loss = Loss::new(earlier.loss, survivor, self.time(), former, last_assigned);
+        if succession.new_id.is_some() {
+            loss.former.clear();
+        }
+        self.descent = Some(Descent { generation, origin: succession.origin, loss: Some(loss) });
     }
 
     /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at
@@ -228,7 +265,7 @@ impl ClusterState {
             &self.sessions,
             &self.directory,
             &self.metadata,
-            (&self.enrollment, self.id, &self.policy),
+            (&self.enrollment, self.id, &self.policy, self.descent.as_ref()),
             |bytes| bytes.extend_from_slice(state),
         )
     }
@@ -239,12 +276,11 @@ impl ClusterState {
         let (sessions, directory, rules) =
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
         let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
-        let policy = self.policy.clone();
+        let (policy, descent) = (self.policy.clone(), self.descent.clone());
         move |state| {
             let metadata = metadata.into_writable();
-            write(rules.as_ref(), &sessions, &directory, &metadata, (&enrollment, id, &policy), |bytes| {
-                state.append_to(bytes)
-            })
+            let optional = (&enrollment, id, &policy, descent.as_ref());
+            write(rules.as_ref(), &sessions, &directory, &metadata, optional, |bytes| state.append_to(bytes))
         }
     }
 
@@ -261,11 +297,13 @@ impl ClusterState {
         let (enrollment, length) =
             rest.map(codec::decode_prefix).transpose().map_err(wrong)?.unwrap_or_default();
         let rest = Some(&ledger[used + length..]).filter(|rest| !rest.is_empty());
-        let (id, policy, owners) =
-            rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let ((id, policy, owners), length) =
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
+        let descent = rest.map(codec::decode).transpose().map_err(wrong)?;
         let mut sessions = Sessions::of_table(table);
         sessions.owners = owners;
-        Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy }, state))
+        Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy, descent }, state))
     }
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
@@ -343,7 +381,7 @@ fn write(
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
-    (enrollment, id, policy): (&Enrollment, Option<ClusterId>, &Policy),
+    (enrollment, id, policy, descent): (&Enrollment, Option<ClusterId>, &Policy, Option<&Descent>),
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -355,6 +393,9 @@ fn write(
         codec::encode_into(&(enrollment, id, policy, &sessions.owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
+    }
+    if let Some(descent) = descent {
+        codec::encode_into(descent, &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES } else { length };

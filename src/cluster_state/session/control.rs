@@ -46,6 +46,8 @@ pub(crate) enum ControlEntry {
     /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
     Access(Box<access::Change>),
     Reserved11(Reserved),
+    /// Gives the cluster a lineage, with this ID unless it has one. Needs feature level 6.
+    BeginLineage(ClusterId),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.

@@ -9,6 +9,7 @@ use super::status::NotReady;
 use super::unfitness::Unfitness;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
+use crate::cluster_state::lineage::Lineage;
 
 /// The health of a node, as returned by [`Node::health`](crate::node::Node::health).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -48,6 +49,8 @@ pub struct Health {
     pub unfitness: Option<Unfitness>,
     /// The node's priority for the leadership.
     pub priority: u8,
+    /// The lineage of the node's cluster, from feature level 6 on.
+    pub lineage: Option<Lineage>,
 }
 
 /// What a node has [verified and repaired](crate::guide::damage) since it started.

@@ -341,4 +341,17 @@ pub enum Event {
         /// What is wrong with this node, or `None` if the voter only has a higher priority.
         unfitness: Option<Unfitness>,
     },
+    /// The scrub has found the snapshot damaged, and the node has saved it again from memory. Check the disk.
+    #[non_exhaustive]
+    SnapshotRepaired {
+        /// Log index of the snapshot.
+        at: LogIndex,
+    },
+    /// The snapshot is damaged, and could not be saved again. The node tries that after each pass of the scrub.
+    #[non_exhaustive]
+    SnapshotUnrepaired {
+        /// Error of the disk.
+        #[serde(serialize_with = "payload::text")]
+        reason: String,
+    },
 }

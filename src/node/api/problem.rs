@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::status::NotReady;
 use crate::base::id::{NodeId, PeerName};
+use crate::cluster_state::lineage::Lineage;
 
 /// A lasting fault that a node has diagnosed. Its message says what to check.
 ///
@@ -78,6 +79,37 @@ pub enum Problem {
     /// This node has not been [ready](super::Health::ready) for a long time.
     #[error("this node stays unready: {0}")]
     NotReady(NotReady),
+    /// A node of another cluster, or of another generation of this one, is connected. Its messages are dropped.
+    #[error("{}", other_cluster(*.node, *.lineage))]
+    #[non_exhaustive]
+    OtherCluster {
+        /// The ID of that node in its own cluster.
+        node: NodeId,
+        /// Its lineage, or `None` for a former member that has not named one.
+        lineage: Option<Lineage>,
+    },
+    /// A member with a damaged disk was suspended, and has not been readmitted.
+    #[error(
+        "node {node} is suspended because of a damaged disk, and has not returned; start it, or replace it if it is lost"
+    )]
+    #[non_exhaustive]
+    Suspended {
+        /// The member.
+        node: NodeId,
+    },
+}
+
+fn other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
+    match lineage {
+        Some(lineage) => format!(
+            "node {node} belongs to another cluster of the same name and CA, with the lineage {lineage} (split brain); stop one of \
+             the two, or correct their addresses"
+        ),
+        None => format!(
+            "node {node} was a member before the recovery or restore, and still runs; stop it, because it may serve another \
+             cluster (split brain)"
+        ),
+    }
 }
 
 fn unreachable(node: NodeId, address: &PeerName, reason: &str, is_heard: bool) -> String {
@@ -101,6 +133,8 @@ impl Problem {
         "gossip_blocked",
         "follower_behind",
         "not_ready",
+        "other_cluster",
+        "suspended",
     ];
 
     /// Returns the name of the variant, as in the label of the metric `rivven_problems`.
@@ -115,18 +149,25 @@ impl Problem {
             Problem::GossipBlocked { .. } => "gossip_blocked",
             Problem::FollowerBehind { .. } => "follower_behind",
             Problem::NotReady(_) => "not_ready",
+            Problem::OtherCluster { .. } => "other_cluster",
+            Problem::Suspended { .. } => "suspended",
         }
     }
 
-    /// Returns the other node that the problem concerns, if there is one.
+    /// Returns the other node of this cluster that the problem concerns, if there is one.
     #[must_use]
     pub fn peer(&self) -> Option<NodeId> {
         match self {
             Problem::Unreachable { node, .. }
             | Problem::Unanswered { node, .. }
             | Problem::GossipBlocked { node, .. }
+            | Problem::Suspended { node }
             | Problem::FollowerBehind { node, .. } => Some(*node),
-            Problem::Other(_) | Problem::DiskSlow(_) | Problem::DiskHung(_) | Problem::NotReady(_) => None,
+            Problem::Other(_)
+            | Problem::DiskSlow(_)
+            | Problem::DiskHung(_)
+            | Problem::NotReady(_)
+            | Problem::OtherCluster { .. } => None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::application::state_machine::{DatabaseError, OtherRules, RestoreError};
-use crate::node::{Outdated, StateMachineFailure};
+use crate::node::{Outdated, StateMachineFailure, Superseded};
 use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
 use crate::swim;
@@ -71,6 +71,15 @@ pub enum StartError {
     /// The database of a state on disk cannot be used.
     #[error(transparent)]
     Database(#[from] DatabaseError),
+    /// A later generation of the cluster has stopped this node.
+    #[error(transparent)]
+    Superseded(#[from] Superseded),
+    /// The node was set up by `init`, `join` or `restore`. It has neither data nor peers, and must not found another cluster.
+    #[error(
+        "this node has lost its data, and would found a second cluster: mount its disk, `join` again with a token, or `restore` \
+         a backup; `run --found` creates an empty cluster"
+    )]
+    NoFoundingRecord,
 }
 
 impl StartError {
@@ -86,6 +95,8 @@ impl StartError {
             | StartError::Removed
             | StartError::Outdated(_)
             | StartError::NoMember
+            | StartError::Superseded(_)
+            | StartError::NoFoundingRecord
             | StartError::OtherRules(_)
             | StartError::StateMachineFailed(_)
             | StartError::InitialState(_)

@@ -305,6 +305,9 @@ pub enum Halt {
         #[serde(serialize_with = "crate::base::payload::text")]
         reason: String,
     },
+    /// The cluster was recovered or restored without this node.
+    #[error(transparent)]
+    Superseded(#[from] crate::cluster_state::lineage::Superseded),
 }
 
 /// The state machine has panicked or returned an error while it changed its state.
@@ -334,7 +337,11 @@ impl Halt {
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
-            Halt::Removed | Halt::Outdated(_) | Halt::OtherRules(_) | Halt::StateMachineFailed(_) => true,
+            Halt::Removed
+            | Halt::Outdated(_)
+            | Halt::OtherRules(_)
+            | Halt::StateMachineFailed(_)
+            | Halt::Superseded(_) => true,
             Halt::SnapshotFailed { .. }
             | Halt::ReadFailed { .. }
             | Halt::WriteFailed { .. }

@@ -11,8 +11,10 @@ use crate::application::state_machine::Rules;
 use crate::base::codec;
 use crate::base::id::NodeId;
 use crate::cluster_state::directory::Listing;
+use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
+use crate::node::protocol::message::Greeting;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
 const LISTING: u32 = 3;
@@ -24,6 +26,9 @@ const BEHIND: u32 = 7;
 const INITIAL_STATE: u32 = 8;
 const OLDER_CLUSTER: u32 = 11;
 const FITNESS: u32 = 64;
+const GREETING: u32 = 65;
+const SUPERSEDED: u32 = 66;
+const STAMP: u32 = 67;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -36,6 +41,9 @@ pub(super) enum Extension {
     InitialState(u64),
     Behind,
     Fitness(Fitness),
+    Greeting(Box<Greeting>),
+    Superseded(Lineage),
+    Stamp(Lineage),
     OlderCluster {
         node: NodeId,
         is_final: bool,
@@ -54,6 +62,9 @@ impl Extension {
             Extension::InitialState(hash) => control(INITIAL_STATE, hash),
             Extension::Behind => control(BEHIND, &()),
             Extension::Fitness(fitness) => control(FITNESS, fitness),
+            Extension::Greeting(greeting) => control(GREETING, greeting),
+            Extension::Superseded(by) => control(SUPERSEDED, by),
+            Extension::Stamp(lineage) => control(STAMP, lineage),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -70,6 +81,9 @@ impl Extension {
                 INITIAL_STATE => Extension::InitialState(take(&mut entry)?),
                 BEHIND => Extension::Behind,
                 FITNESS => Extension::Fitness(take(&mut entry)?),
+                GREETING => Extension::Greeting(take(&mut entry)?),
+                SUPERSEDED => Extension::Superseded(take(&mut entry)?),
+                STAMP => Extension::Stamp(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

@@ -49,7 +49,7 @@ impl Health {
         let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
         let fields = fields.with(&problems).with(&self.write_time).with(&self.pending_joins);
-        fields.with(&self.integrity).with(&self.unfitness).with(&self.priority)
+        fields.with(&self.integrity).with(&self.unfitness).with(&self.priority).with(&self.lineage)
     }
 
     #[cfg(any(test, feature = "quic-base"))]
@@ -71,6 +71,7 @@ impl Health {
             integrity: fields.field(11).unwrap_or_default(),
             unfitness: fields.field(12).unwrap_or_default(),
             priority: fields.field(13).unwrap_or_default(),
+            lineage: fields.field(14).unwrap_or_default(),
         })
     }
 }
@@ -106,6 +107,7 @@ mod tests {
             integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
             unfitness: Some(Unfitness::Behind),
             priority: 3,
+            lineage: "ab.1.2".parse().ok(),
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

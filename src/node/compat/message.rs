@@ -96,6 +96,9 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         }
         PeerMessage::Behind => encode_extensions(no_call, at, [Extension::Behind]),
         PeerMessage::Fitness(fitness) => encode_extensions(no_call, at, [Extension::Fitness(fitness)]),
+        PeerMessage::Greeting(greeting) => encode_extensions(no_call, at, [Extension::Greeting(greeting)]),
+        PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
+        PeerMessage::Stamp(lineage) => encode_extensions(no_call, at, [Extension::Stamp(lineage)]),
         PeerMessage::OlderCluster { node, is_final } => {
             encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
         }
@@ -122,6 +125,27 @@ impl Message {
     }
 }
 
+/// What a transport needs to keep the streams of different clusters apart.
+#[cfg(feature = "quic-base")]
+impl Message {
+    /// Returns the message with which `node` names its lineage in a stream.
+    pub(crate) fn of_stamp(node: NodeId, lineage: crate::node::Lineage) -> Message {
+        encode(PeerMessage::Stamp(lineage), node, BootId::default())
+    }
+
+    /// Returns the lineage that such a message of `from` names.
+    pub(crate) fn stamp(&self, from: NodeId) -> Option<crate::node::Lineage> {
+        let Message::Forwarded { call, reply } = self else { return None };
+        let extension = (call.node == from).then(|| decode_extensions(call.boot, reply))?;
+        if let Some(PeerMessage::Stamp(lineage)) = extension { Some(lineage) } else { None }
+    }
+
+    /// Returns whether a node of another lineage may send this message.
+    pub(crate) fn may_cross_lineages(&self, from: NodeId) -> bool {
+        decode(from, self.clone()).may_cross_lineages()
+    }
+}
+
 fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<Item = Extension>) -> Message {
     let entries =
         extensions.into_iter().map(|extension| Entry { at, content: Content::Command(extension.encode()) });
@@ -140,6 +164,9 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::InitialState(_) => return None,
         Extension::Behind => PeerMessage::Behind,
         Extension::Fitness(fitness) => PeerMessage::Fitness(fitness),
+        Extension::Greeting(greeting) => PeerMessage::Greeting(greeting),
+        Extension::Superseded(by) => PeerMessage::Superseded(by),
+        Extension::Stamp(lineage) => PeerMessage::Stamp(lineage),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }

@@ -169,9 +169,16 @@ impl Context {
         self.raft.as_ref().map(Raft::membership)
     }
 
-    /// Checks that a node was removed, and that no joint change still counts its vote.
+    /// Checks that a node was removed, and that no joint change still counts its vote. So was each node that a lost log may have added.
     pub(super) fn was_removed(&self, node: NodeId) -> bool {
         self.membership().is_some_and(|members| members.removed().contains(&node) && !members.contains(node))
+            || self.may_be_lost(node)
+    }
+
+    /// Checks whether a log that a recovery or restore has lost may have assigned this ID.
+    pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
+        self.cluster_state.loss().is_some_and(|loss| Some(node) <= loss.last_assigned)
+            && self.membership().is_some_and(|members| !members.has_known(node))
     }
 
     /// Checks that the log has reached the feature level of access control, even if that is not applied yet.

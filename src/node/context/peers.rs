@@ -7,7 +7,7 @@ use crate::base::id::{NodeId, PeerName, Token};
 use crate::cluster_state::description::Description;
 use crate::cluster_state::directory::Listing;
 use crate::formation::FormationState;
-use crate::node::Rejection;
+use crate::node::{PeerStatus, Rejection};
 
 impl Context {
     /// Returns the entry of a node in the directory.
@@ -52,9 +52,29 @@ impl Context {
         Description::decode(self.swim.as_ref()?.metadata(node)).map(|description| description.address)
     }
 
+    /// Returns the state of the links, except those to former members that do not answer.
+    pub(in crate::node) fn peer_status(&self) -> Vec<PeerStatus> {
+        let mut peers = self.links.status();
+        if self.cluster_state.loss().is_some() {
+            let needed = self.needed_links();
+            peers.retain(|peer| needed.contains(&peer.name) || self.links.node_at(&peer.name).is_some());
+        }
+        peers
+    }
+
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
         self.links.note_misdirected(self.misdirected_links(), self.now);
+        let mut wanted = self.needed_links();
+        if let Some(loss) = self.cluster_state.loss() {
+            let former = loss.searched_by(self.config.id, self.cluster_state.time());
+            wanted.extend(former.filter(|address| **address != self.config.address).cloned());
+        }
+        self.links.update(wanted, &mut self.outputs);
+    }
+
+    /// Returns the addresses that this node dials for other reasons than to find former members.
+    pub(in crate::node) fn needed_links(&self) -> BTreeSet<PeerName> {
         let mut wanted = self.links.kept();
         if let Some(raft) = &self.raft {
             let others = raft.membership().members().filter(|node| *node != self.config.id);
@@ -68,7 +88,7 @@ impl Context {
         } else {
             wanted.remove(&self.config.address);
         }
-        self.links.update(wanted, &mut self.outputs);
+        wanted
     }
 
     /// Returns the addresses of unreached members at which a node answers that has another address.

@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Message, Peer, WriteBatch};
@@ -23,7 +24,7 @@ use crate::base::time::Instant;
 use crate::formation;
 use crate::partition::log::Change;
 use crate::partition::replicas::Marks;
-use crate::raft::{Body, Persist, ReadyNumber, Snapshot};
+use crate::raft::{Body, Entry, Persist, Position, ReadyNumber, Snapshot};
 
 /// Message that is about to be sent.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -73,6 +74,10 @@ pub(super) struct Gate {
     held: VecDeque<(WriteId, OutboundMessage)>,
     /// Time at which the write in flight was passed to the driver.
     pub(super) write_began: Option<Instant>,
+    /// Last entry of the Raft log, including the open batch.
+    pub(super) log_end: Position,
+    /// ID of the batch that a node which has halted still waits for.
+    last: Option<WriteId>,
 }
 
 impl Gate {
@@ -88,6 +93,8 @@ impl Gate {
             durable_ready: ReadyNumber::default(),
             held: VecDeque::new(),
             write_began: None,
+            log_end: Position::default(),
+            last: None,
         }
     }
 
@@ -97,6 +104,7 @@ impl Gate {
         if let Some(snapshot) = persist.snapshot {
             self.open.entries.clear();
             self.open.compact = None;
+            self.log_end = snapshot.at;
             self.open.snapshot = Some(snapshot);
             self.open_waiting.snapshot = true;
         }
@@ -104,6 +112,7 @@ impl Gate {
             // New entries replace those from the same index on, in an unwritten batch as in the log itself.
             self.open.entries.retain(|entry| entry.at.index < first.at.index);
         }
+        self.log_end = persist.entries.last().map_or(self.log_end, |last| last.at);
         self.open.entries.extend(persist.entries);
         self.open.hard_state = persist.hard_state.or(self.open.hard_state);
         self.must_write |= persist.must_sync;
@@ -149,6 +158,24 @@ impl Gate {
         self.open.compact = Some(snapshot);
         self.open_waiting.snapshot = true;
         self.must_write = true;
+    }
+
+    /// Ends the log with a mark. The open batch is the last one of this process.
+    pub(super) fn end_with(&mut self, mark: Bytes) {
+        let at = Position { index: self.log_end.index.next(), ..self.log_end };
+        self.open.entries.push(Entry::of_command(at, mark));
+        self.last = Some(self.open.id);
+        self.must_write = true;
+    }
+
+    /// Checks whether that batch is still on its way to the disk.
+    pub(super) fn awaits_last(&self) -> bool {
+        self.last.is_some_and(|last| self.durable < Some(last))
+    }
+
+    /// Stops waiting for it, because the disk has failed.
+    pub(super) fn give_up_last(&mut self) {
+        self.last = None;
     }
 
     /// Adds a change of a partition's log to the open batch.

@@ -47,6 +47,8 @@ pub(in crate::node) struct Diagnosis {
     peers: BTreeMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready: u32,
+    /// Reviews for which each member has been suspended.
+    suspended: BTreeMap<NodeId, u32>,
     problems: Vec<Problem>,
 }
 
@@ -113,14 +115,25 @@ impl Diagnosis {
     }
 
     /// Updates the problems, and reports the changes.
-    pub(in crate::node) fn review(&mut self, cx: &mut Context, ready: Result<(), NotReady>) {
+    pub(in crate::node) fn review(
+        &mut self,
+        cx: &mut Context,
+        ready: Result<(), NotReady>,
+        other_cluster: Option<Problem>,
+    ) {
         self.reviews_at = cx.now + cx.election_timeout();
         if self.written_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
             self.writes[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
         self.unready = if ready.is_ok() { 0 } else { self.unready.saturating_add(1) };
-        let mut found = Vec::from_iter(self.disk_problem(cx));
+        let suspended = cx.membership().into_iter().flat_map(|members| members.suspended().keys());
+        let count =
+            |node: &NodeId| (*node, self.suspended.get(node).map_or(0, |reviews| reviews.saturating_add(1)));
+        self.suspended = suspended.map(count).collect();
+        let mut found = Vec::from_iter(self.disk_problem(cx).into_iter().chain(other_cluster));
+        let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PATIENCE_REVIEWS);
+        found.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
         if !cx.is_stalled() {
             found.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));

@@ -24,6 +24,7 @@ impl<S: StateMachine> Node<S> {
             integrity: self.state.repair.integrity(),
             unfitness: self.unfitness(),
             priority: self.state.leadership.priority,
+            lineage: self.lineage(),
         }
     }
 

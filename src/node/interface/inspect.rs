@@ -50,7 +50,7 @@ impl<S: StateMachine> Node<S> {
             formation: self.cx.formation.standing().clone(),
             refusal: refusal.or_else(|| self.state.binary_versions.other_machine(&self.cx)),
             raft: self.cx.raft.as_ref().map(raft_status),
-            peers: self.cx.links.status(),
+            peers: self.cx.peer_status(),
             gossip: gossip_status(&self.cx),
             stats: Stats { refused, ..self.cx.stats.clone() },
             halted: self.halted.clone(),
@@ -102,7 +102,15 @@ impl<S: StateMachine> Node<S> {
     /// Returns the reason why the node has halted, if it has.
     #[must_use]
     pub fn halted(&self) -> Option<&Halt> {
-        self.halted.as_ref()
+        self.halted.as_ref().filter(|_| !self.cx.gate.awaits_last())
+    }
+
+    /// Returns the lineage of the cluster, or `None` until the node has applied the entry that begins it.
+    ///
+    /// It never changes while the node runs.
+    #[must_use]
+    pub fn lineage(&self) -> Option<crate::node::Lineage> {
+        self.cx.cluster_state.lineage()
     }
 
     /// Returns the role, term and leader, or `None` until the node belongs to a cluster.

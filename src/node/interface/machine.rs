@@ -3,7 +3,7 @@
 //! Each input or timeout begins a *drain*, whose outputs come in this order:
 //!
 //! ```text
-//!   dials, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
+//!   dials, lineage, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
 //! ```
 //!
 //! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
@@ -109,6 +109,7 @@ struct Duties {
     undialed: Vec<PeerName>,
     /// Revision of the last policy that was returned.
     policy: Option<u64>,
+    is_lineage_reported: bool,
     reads_wall_clock_at: Instant,
     checks_room_at: Instant,
     /// `None` if the driver schedules the maintenance of its store itself.
@@ -169,6 +170,7 @@ impl<S: StateMachine> NodeMachine<S> {
             phase: Phase::Readings,
             undialed: node.cx.config.peers.iter().rev().cloned().collect(),
             policy: None,
+            is_lineage_reported: false,
             reads_wall_clock_at: node.cx.now,
             checks_room_at: node.cx.now,
             tidying: Some(Tidying::default()),
@@ -274,6 +276,10 @@ impl<S: StateMachine> NodeMachine<S> {
         }
         if self.node.halted().is_some() {
             return None;
+        }
+        if let Some(lineage) = self.node.lineage().filter(|_| !self.duties.is_lineage_reported) {
+            self.duties.is_lineage_reported = true;
+            return Some(NodeOutput::Lineage(lineage));
         }
         let now = self.node.cx.now;
         if self.duties.reads_wall_clock_at <= now {

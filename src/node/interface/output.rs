@@ -5,7 +5,7 @@ use super::opaque::{OpaqueMessage, OpaqueReply};
 use super::store_task::StoreTask;
 use crate::application::access::Policy;
 use crate::base::id::{PeerName, RequestId};
-use crate::node::{Event, Halt, Peer};
+use crate::node::{Event, Halt, Lineage, Peer};
 use crate::swim;
 
 /// An action that a driver performs for its [`NodeMachine`](crate::node::NodeMachine).
@@ -46,6 +46,11 @@ pub enum NodeOutput {
     /// The node checks every request itself. If your transport uses certificates, close the connections that fail
     /// [`Policy::check_revocations`].
     Policy(Policy),
+    /// The lineage of the cluster, once the node knows it.
+    ///
+    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. To drop those, too,
+    /// send the lineage first on each connection, and compare it at the other end.
+    Lineage(Lineage),
     /// An event for the operator or the application. A driver may ignore it.
     Event(Event),
     /// The node has handled all inputs so far. This is a good moment to read its status. A driver may ignore it.

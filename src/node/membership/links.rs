@@ -8,6 +8,7 @@
 //! - members that SWIM reports at another address, there as well;
 //! - temporary peers: other nodes that have sent a message with their address, such as a new
 //!   node, or a removed one that does not know about its removal yet;
+//! - the former members, on the survivor of a recovery, so that they learn of it if they return;
 //! - itself, before it founds a cluster alone (see [`formation`](crate::formation)).
 //!
 //! A node that is already connected through a configured address is not dialled again at its address in the
@@ -59,7 +60,12 @@ impl Links {
 
     /// Returns the address at which `node` is connected.
     pub(in crate::node) fn reached_at(&self, node: NodeId) -> Option<&PeerName> {
-        self.all.keys().find(|name| self.leads_to(name, node))
+        self.reaching(node).next()
+    }
+
+    /// Returns all addresses at which a node with this ID is connected.
+    pub(in crate::node) fn reaching(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+        self.all.keys().filter(move |name| self.leads_to(name, node))
     }
 
     /// Checks that `node` was connected, and is not any more.
@@ -192,6 +198,11 @@ impl Links {
         if self.temporary_peers.len() < TEMPORARY_PEERS_MAX {
             self.temporary_peers.insert(node, (address, now + TEMPORARY_PEER_TIMEOUT));
         }
+    }
+
+    /// Removes `node` from the temporary peers if it is one at `address`. Returns whether it was.
+    pub(in crate::node) fn drop_temporary_peer(&mut self, node: NodeId, address: &PeerName) -> bool {
+        self.temporary_address(node) == Some(address) && self.temporary_peers.remove(&node).is_some()
     }
 
     /// Returns whether a temporary peer has expired.

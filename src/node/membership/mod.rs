@@ -5,5 +5,6 @@ pub(super) mod gossip;
 pub(super) mod join;
 pub(super) mod leadership;
 pub(super) mod leaving;
+pub(super) mod lineage;
 pub(super) mod links;
 pub(super) mod other_cluster;

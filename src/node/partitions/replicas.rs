@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
 use crate::application::access::{Access, Sender};
-use crate::base::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
+use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::time::{Instant, WallSeconds};
+use crate::cluster_state::lineage::{LINEAGE, draw_id};
 use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -315,7 +316,7 @@ impl Part for ReplicaHost {
         if lacks_id(cx) && self.identifies_at <= cx.now {
             self.identifies_at = cx.now + cx.election_timeout();
             // With 48 bits, every JSON parser keeps the ID in a position exactly.
-            let id = ClusterId::new(cx.seed.stream("cluster id", 0).draw() >> 16);
+            let id = draw_id(cx.seed);
             cx.handle_raft(raft::Input::Note(ControlEntry::Identify(id).seal(cx.cluster_time())));
         }
     }
@@ -383,7 +384,9 @@ impl Part for ReplicaHost {
 
 /// Returns whether this node leads a cluster that needs an ID.
 fn lacks_id(cx: &Context) -> bool {
-    cx.cluster_state.id().is_none() && cx.metadata().feature_level() >= EXCHANGES && cx.leads()
+    cx.cluster_state.id().is_none()
+        && (EXCHANGES..LINEAGE).contains(&cx.metadata().feature_level())
+        && cx.leads()
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.

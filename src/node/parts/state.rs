@@ -18,6 +18,7 @@ use crate::node::membership::gossip::GossipState;
 use crate::node::membership::join::JoinState;
 use crate::node::membership::leadership::Leadership;
 use crate::node::membership::leaving::Leaving;
+use crate::node::membership::lineage::Lineages;
 use crate::node::membership::other_cluster::OtherClusters;
 use crate::node::partitions::controller::Control;
 use crate::node::partitions::heartbeat::HeartbeatTimer;
@@ -50,6 +51,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) transfers: Transfers,
     pub(in crate::node) join: JoinState,
     pub(in crate::node) other_clusters: OtherClusters,
+    pub(in crate::node) lineages: Lineages,
     pub(in crate::node) tracker: MemberTracker,
     pub(in crate::node) gossiping: GossipState,
     pub(in crate::node) heartbeat: HeartbeatTimer,
@@ -77,8 +79,8 @@ pub(in crate::node) struct State {
 macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
-            time_keeper proposals reads waiting_queries forwards transfers join other_clusters tracker gossiping heartbeat
-            control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
+            time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages tracker gossiping
+            heartbeat control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
             replica_host repair metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
@@ -102,7 +104,7 @@ impl State {
             binary_versions: BinaryVersions::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),
-            repair: Repair::start(config, logs, now),
+            repair: Repair::start(logs, now),
             ..State::default()
         }
     }

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::fitness::Fitness;
 use super::request::Submitted;
 use crate::application::state_machine::Rules;
-use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, Term, Token};
+use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, PeerName, Term, Token};
 use crate::cluster_state::directory::Listing;
+use crate::cluster_state::lineage::{Lineage, Origin};
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::{CallId, Life, Notice, Reply, SnapshotMessage};
 use crate::partition::controller::Heartbeat;
@@ -91,8 +92,42 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         applied: Position,
     },
+    /// Names the lineage of the sender on a link, or answers that.
+    Greeting(Box<Greeting>),
+    /// Tells a member that the sender stops, because it has learned of this later generation.
+    Superseded(Lineage),
+    /// Tells the recipient's transport the lineage of the sender, before the other messages of a stream.
+    Stamp(Lineage),
     /// A message of a later release.
     Unknown,
+}
+
+impl PeerMessage {
+    /// Returns whether a node of another lineage may send this: it only helps the two clusters to find out about each other.
+    pub(crate) fn may_cross_lineages(&self) -> bool {
+        matches!(
+            self,
+            PeerMessage::Formation(_)
+                | PeerMessage::Greeting(_)
+                | PeerMessage::ClusterAge { .. }
+                | PeerMessage::Notice { token: None, notice: Notice::Refused(_), .. }
+        )
+    }
+}
+
+/// The lineage of a node, as it tells its peers.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Greeting {
+    pub(crate) lineage: Lineage,
+    pub(crate) origin: Origin,
+    pub(crate) founders: Option<formation::VoterSet>,
+    /// The address of the sender.
+    pub(crate) address: PeerName,
+    /// The address to which the greeting was sent. An answer repeats it, which shows who listens there.
+    pub(crate) dialed: PeerName,
+    pub(crate) is_answer: bool,
+    /// Whether the sender's cluster has a member with the ID of the recipient.
+    pub(crate) knows_recipient: bool,
 }
 
 /// A message about a state on disk. The database decides what requests and pieces contain.

@@ -27,141 +27,39 @@
 //!
 //! The first write after startup replaces the first form with the second. If the process crashes before that, the next
 //! start repeats the work. The node sends nothing until that write is durable, so no other node ever sees the mark.
+//! That snapshot also begins the next generation of the cluster's [lineage](crate::cluster_state::lineage).
 
-use std::iter;
+mod durable;
+pub(super) mod marks;
 
 use bytes::Bytes;
 
+pub use self::durable::Durable;
 use super::context::Context;
 use super::executor::calls::{self, Unrestored};
 use super::snapshots::read_back::verified_snapshot;
 use super::upgrades::versions::check_folder;
 use super::{StartError, StateMachineFailure, WriteBatch};
+use crate::application::access::Policy;
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{DatabaseHandle, Maintenance};
 use crate::application::state_machine::{
     DatabaseError, RestoreError, Rules, StateGap, StateMachine, catch_panic,
 };
-use crate::base::codec;
-use crate::base::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
+use crate::base::id::{BootId, ClusterId, LogIndex, NodeId, Term, WriteId};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::NO_RECORD;
-use crate::formation;
-use crate::partition::log::Logs;
+use crate::cluster_state::lineage::{INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession};
 #[cfg(feature = "driver-core")]
 use crate::partition::metadata::Copies;
-use crate::partition::metadata::{Holding, Metadata};
+use crate::partition::metadata::Holding;
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 
-/// Upper limit on the entries per second that a log grows by, on average over its life.
-const INDEXES_PER_SECOND: u64 = 1 << 20;
 /// Upper limit on the elections per second in a cluster, on average over its life.
 const TERMS_PER_SECOND: u64 = 1 << 10;
 /// Upper limit on the starts per second of a node, on average over its life.
 const STARTS_PER_SECOND: u64 = 1;
-/// Seconds of growth at these rates that a number leaps by if the clock is behind it.
-const SECONDS_LEAPT: u64 = 1 << 20;
-/// Prefix of the last entry that a forced recovery writes. The index at which the log continues follows it. Versions
-/// that do not know this mark ignore the entry.
-const MARK: &[u8] = b"goes on at";
-/// Prefix of the entry before the mark, if the node has replicas that the metadata does not name. Their list follows it.
-const COPIES: &[u8] = b"has copies";
-
-/// The durable state from which a node starts. The default value represents an empty disk.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Durable {
-    /// Boot number of the last start.
-    pub boot: BootId,
-    /// The node's progress in bootstrapping or joining its cluster.
-    pub standing: formation::FormationState,
-    /// The latest snapshot, or `None` until the node belongs to a cluster.
-    pub snapshot: Option<Snapshot>,
-    /// The entries after the snapshot.
-    pub entries: Vec<Entry>,
-    /// Term, vote and commit index.
-    pub hard_state: HardState,
-    /// The structure of the partition logs, without their records. The node reads records on demand.
-    pub logs: Logs<()>,
-}
-
-impl Durable {
-    /// Applies a write batch to this state, as a store must.
-    ///
-    /// A custom driver can recover the state for [`Node::start`](super::Node::start) by applying all durable batches in
-    /// order. The records of partitions are not retained: the driver must store them itself to serve
-    /// [`Output::Read`](super::Output::Read).
-    pub fn apply(&mut self, batch: &WriteBatch) {
-        self.boot = batch.boot.unwrap_or(self.boot);
-        if let Some(standing) = &batch.standing {
-            self.standing = standing.clone();
-        }
-        if let Some(snapshot) = &batch.snapshot {
-            self.snapshot = Some(snapshot.clone());
-            self.entries.clear();
-        }
-        if let Some(snapshot) = &batch.compact {
-            self.snapshot = Some(snapshot.clone());
-            self.entries.retain(|entry| entry.at.index > snapshot.at.index);
-        }
-        if let Some(first) = batch.entries.first() {
-            let kept = self.entries.partition_point(|entry| entry.at.index < first.at.index);
-            self.entries.truncate(kept);
-            self.entries.extend(batch.entries.iter().cloned());
-        }
-        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
-        for change in &batch.logs {
-            self.logs.note(change);
-        }
-    }
-
-    /// Returns the cluster metadata that results from applying all entries, committed or not.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the snapshot is missing or cannot be decoded.
-    pub fn metadata(&self) -> Result<Metadata, StartError> {
-        let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
-        Ok(replay(snapshot, &self.entries)?.metadata().clone())
-    }
-
-    /// Returns the address of a member after all entries, if the state is readable and has one.
-    #[must_use]
-    pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
-        let cluster_state = replay(self.snapshot.as_ref()?, &self.entries).ok()?;
-        Some(cluster_state.directory().find(node)?.address.clone())
-    }
-
-    /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
-    #[must_use]
-    pub fn refers_to_database(&self) -> bool {
-        let state = self.snapshot.as_ref().and_then(|snapshot| ClusterState::state_in(&snapshot.state).ok());
-        state.is_some_and(crate::application::kv::refers_to_database)
-    }
-
-    /// Restores the snapshot into a state machine. Returns the last index of the log.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
-        let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
-        let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
-        machine.restore_as(cluster_state.version(), state)?;
-        Ok(self.entries.last().map_or(snapshot.at, |entry| entry.at).index)
-    }
-
-    /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first inconsistency, which means that the disk has lost or changed synced data.
-    pub fn check(&self, node: NodeId) -> Result<(), StartError> {
-        if self.standing.cluster().is_none() {
-            return Ok(());
-        }
-        let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let (hard_state, entries) = (self.hard_state, self.entries.clone());
-        Ok(Recovered { snapshot, hard_state, entries }.check(node)?)
-    }
-}
 
 /// A plan to restart a cluster from one surviving node, after the permanent loss of a quorum.
 ///
@@ -221,15 +119,17 @@ impl Durable {
     /// Fails if the state is inconsistent or does not belong to a cluster member.
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall: WallSeconds) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall)
+        self.survive_from(node, node, wall, (Origin::Recovery, None))
     }
 
     /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
+    /// An independent cluster has a new ID.
     pub(crate) fn survive_from(
         &self,
         source: NodeId,
         node: NodeId,
         wall: WallSeconds,
+        (origin, new_id): (Origin, Option<ClusterId>),
     ) -> Result<ForcedRecovery, StartError> {
         if self.standing.cluster().is_none() {
             return Err(StartError::NoMember);
@@ -239,8 +139,10 @@ impl Durable {
         let boot = self.boot_after_loss(node, &snapshot, wall)?;
         let mut members = snapshot.membership.clone();
         let mut ever = members.of_survivor(node);
-        let mut entries = Vec::with_capacity(self.entries.len() + 1);
-        for Entry { at, content } in self.entries.iter().cloned() {
+        let stop = self.superseded();
+        let log = &self.entries[..self.entries.len() - usize::from(stop.is_some())];
+        let mut entries = Vec::with_capacity(log.len() + 2);
+        for Entry { at, content } in log.iter().cloned() {
             let content = match content {
                 Content::Change(change) => {
                     members = members.after(&change, at.term).unwrap_or(members);
@@ -256,7 +158,14 @@ impl Durable {
         let end = entries.last().map_or(snapshot.at, |entry| entry.at);
         let term = Term::new(leap(self.hard_state.term.value(), wall, TERMS_PER_SECOND));
         let resumes_at = LogIndex::new(leap(end.index.next().value(), wall, INDEXES_PER_SECOND));
-        entries.push(Entry::of_command(Position { index: end.index.next(), term }, mark(resumes_at)));
+        let after = stop.map(|stop| stop.by.generation()).unwrap_or_default();
+        let known = members.members().chain(members.suspended().keys().copied());
+        let succession = Succession { origin, new_id, after, members: known.collect() };
+        let mut index = end.index;
+        for mark in [marks::of(marks::SUCCESSION, &succession), marks::of_resumption(resumes_at)] {
+            index = index.next();
+            entries.push(Entry::of_command(Position { index, term }, mark));
+        }
         let batch = WriteBatch {
             id: WriteId::new(1),
             boot,
@@ -297,10 +206,26 @@ impl ForcedRecovery {
     #[cfg(feature = "driver-core")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let Some(mark) = self.batch.entries.pop() else { return self };
-        let note = [&[NO_RECORD], COPIES, &codec::encode(copies)].concat();
+        let note = marks::of(marks::COPIES, copies);
         let at = Position { index: mark.at.index.next(), ..mark.at };
         self.batch.entries.extend([Entry::of_command(mark.at, note), Entry { at, ..mark }]);
         self
+    }
+
+    /// Returns a lineage that the cluster [continues](Lineage::continues) after this recovery of `node`, and that it does not
+    /// continue without it. Returns `None` below feature level 6.
+    #[must_use]
+    pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
+        let entries = &self.batch.entries;
+        let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
+        cluster_state.succeed(marks::resumption(entries)?, node, &marks::succession(entries)?, 0);
+        cluster_state.lineage()
+    }
+
+    /// Returns the restrictions and revocations that the recovery keeps, or `None` if the state cannot be decoded.
+    #[must_use]
+    pub fn policy(&self) -> Option<Policy> {
+        Some(replay(self.batch.snapshot.as_ref()?, &self.batch.entries).ok()?.policy().clone())
     }
 
     /// Returns the partitions that the surviving `node` holds completely, partially or not at all.
@@ -339,7 +264,7 @@ pub(super) fn complete(
     found: Recovered,
 ) -> Result<Recovered, StartError> {
     let own = cx.config.id;
-    let resumes_at = found.entries.last().and_then(|last| mark_in(last.command()?));
+    let resumes_at = marks::resumption(&found.entries);
     // A recovery also applies entries that are not known to be committed.
     check_folder(rules, &found, resumes_at.is_some())?;
     let is_alone = found.snapshot.membership.members().eq([own]);
@@ -378,6 +303,10 @@ pub(super) fn complete(
         applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
     }
     adopt_copies(&mut cluster_state, &entries);
+    if let Some(succession) = marks::succession(&entries) {
+        let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
+        cluster_state.succeed(index, own, &succession, nonce);
+    }
     let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
     recovered.map_err(|panic| failure(index, cluster_state.version(), false, panic))?;
     database.as_ref().map_or(Ok(()), DatabaseHandle::sync).map_err(DatabaseError::from)?;
@@ -402,9 +331,7 @@ fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, Restor
 
 /// Applies the entry of [`ForcedRecovery::with_copies`], if there is one. Only marks can follow it.
 fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
-    let copies =
-        commands(entries).find_map(|(_, entry)| entry.strip_prefix(&[NO_RECORD])?.strip_prefix(COPIES));
-    if let Some(copies) = copies.and_then(|bytes| codec::decode(bytes).ok()) {
+    if let Some(copies) = marks::all(entries, marks::COPIES).next() {
         cluster_state.adopt(&copies);
     }
 }
@@ -418,16 +345,6 @@ fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
 fn leap(last: u64, wall: WallSeconds, per_second: u64) -> u64 {
     let by_clock = u64::from(wall.0).saturating_mul(per_second);
     if by_clock > last { by_clock } else { last.saturating_add(per_second * SECONDS_LEAPT) }
-}
-
-fn mark(resumes_at: LogIndex) -> Bytes {
-    let index = resumes_at.value().to_le_bytes();
-    iter::once(NO_RECORD).chain(MARK.iter().copied()).chain(index).collect()
-}
-
-fn mark_in(entry: &[u8]) -> Option<LogIndex> {
-    let index = entry.strip_prefix(&[NO_RECORD])?.strip_prefix(MARK)?;
-    Some(LogIndex::new(u64::from_le_bytes(index.try_into().ok()?)))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! What a survivor keeps, what it forgets, and what it must not give out a second time.
 
+use core::iter;
 use core::time::Duration;
 
 use super::*;
@@ -195,7 +196,7 @@ fn forced_recovery_never_reuses_an_index_or_term() {
 fn second_restore_of_a_backup_continues_beyond_the_first() {
     let resumes_at = |wall| {
         let batch = disk().survive_at(id(1), wall).unwrap().batch;
-        let mark = mark_in(batch.entries.last().unwrap().command().unwrap());
+        let mark = marks::resumption(&batch.entries);
         (mark.unwrap().value(), batch.hard_state.unwrap().term.value())
     };
     let (index, term) = resumes_at(WALL);

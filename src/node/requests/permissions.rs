@@ -11,7 +11,7 @@ use crate::base::id::{PartitionId, TopicId};
 use crate::cluster_state::session::{Proposal, Stamp};
 use crate::node::context::Context;
 use crate::node::protocol::request::Submitted;
-use crate::node::{Rejection, Reply};
+use crate::node::{Caller, Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::raft::Position;
@@ -73,8 +73,15 @@ impl Submitted {
 
 /// Returns the permissions of a sender under a policy, or `None` if it is unrestricted.
 fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> Option<Permissions<'a>> {
-    let permissions = Permissions::new(&sender.principal, policy.grants_of(&sender.principal)?);
+    let permissions = Permissions::new(&sender.principal, grants_of(cx, policy, sender)?);
     Some(Permissions { version: cx.cluster_state.version(), ..permissions })
+}
+
+/// Returns the grants of a sender. A node that is no member has those of a client without a name.
+fn grants_of<'a>(cx: &Context, policy: &'a Policy, sender: &Sender) -> Option<&'a [Grant]> {
+    let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
+    let is_member = || node == cx.config.id || cx.membership().is_some_and(|members| members.has_known(node));
+    policy.grants_of(&Caller::Client.into()).filter(|_| !is_member())
 }
 
 /// Returns the existing topic that a command of a client changes.
@@ -133,7 +140,7 @@ pub(in crate::node) fn check_records(
 /// Returns a number that changes with the access of a sender, and that no client can predict. It is 0 for full access.
 pub(in crate::node) fn fingerprint(cx: &Context, sender: &Sender, session: u64) -> u64 {
     let grants: Option<&[Grant]> = match check_sender(cx, sender, Rank::Client) {
-        Ok(()) => cx.access.policy.grants_of(&sender.principal),
+        Ok(()) => grants_of(cx, &cx.access.policy, sender),
         Err(_) => Some(&[]),
     };
     let Some(grants) = grants else { return 0 };

@@ -188,6 +188,7 @@ impl<S: StateMachine> Node<S> {
                 | SnapshotTask::Joining(..)
                 | SnapshotTask::Freeing
                 | SnapshotTask::Saving(_)
+                | SnapshotTask::Repairing(_)
                 | SnapshotTask::Receiving(..)
                 | SnapshotTask::Installing(..)
                 | SnapshotTask::Recording => return None,

@@ -5,6 +5,7 @@ use crate::base::id::WriteId;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
 use crate::node::{Halt, Node};
+use crate::partition::upkeep::UpkeepResult;
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_local(&mut self, input: LocalInput) {
@@ -52,6 +53,9 @@ impl<S: StateMachine> Node<S> {
                 }
             }
             StoreResult::Upkeep(result) => {
+                if matches!(&result, UpkeepResult::Scrubbed(found) if found.is_snapshot_damaged) {
+                    state.snapshots.repair(cx);
+                }
                 if state.repair.handle_result(cx, result) && state.snapshots.task.is_none() {
                     self.request_snapshot();
                 }

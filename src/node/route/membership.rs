@@ -142,7 +142,9 @@ impl<S: StateMachine> Node<S> {
     }
 
     pub(super) fn handle_formation_message(&mut self, from: NodeId, message: formation::Message) {
-        if let formation::Message::Greeting { address, .. } = &message {
+        if let formation::Message::Greeting { address, .. } = &message
+            && !self.state.lineages.has_greeted_as_foreign(&self.cx, from)
+        {
             self.cx.add_temporary_peer(from, address);
         }
         // By claiming an older cluster, a removed node could stop the writes of this one.

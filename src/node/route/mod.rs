@@ -9,6 +9,7 @@ mod apply;
 mod executor;
 mod inputs;
 mod leadership;
+mod lineage;
 mod membership;
 mod requests;
 mod snapshots;
@@ -25,7 +26,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_u64;
-use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::{PeerMessage, RepairMessage};
 use crate::node::protocol::request::Submitted;
 use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
@@ -240,8 +241,15 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         match state {
+            // A former member may belong to a running cluster, which must not take this node for one of its own.
+            LinkState::Up { node }
+                if self.cx.was_removed(node) && !self.cx.needed_links().contains(&name) =>
+            {
+                self.state.lineages.note_connected(&mut self.cx, &name);
+            }
             LinkState::Up { node } => {
                 if node != self.cx.config.id {
+                    self.state.lineages.note_connected(&mut self.cx, &name);
                     // Parts of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.binary_versions.introduce_to(&mut self.cx, node);
@@ -260,7 +268,8 @@ impl<S: StateMachine> Node<S> {
     /// Message -> formation, raft, or the part of the node that waits for it.
     pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
         let Node { cx, state, .. } = self;
-        if state.other_clusters.is_from_other_cluster(cx, from, &message) {
+        let is_foreign = state.lineages.is_foreign(cx, from) && !message.may_cross_lineages();
+        if is_foreign || state.other_clusters.is_from_other_cluster(cx, from, &message) {
             return cx.count_refusal(from, Refusal::Stranger);
         }
         if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
@@ -277,9 +286,10 @@ impl<S: StateMachine> Node<S> {
         let Node { cx, state, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
-            PeerMessage::Raft(_) if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
+            PeerMessage::Raft(_) | PeerMessage::Announce { .. } if is_revoked(cx, from) => {
+                cx.event(Event::MessageDenied { from })
+            }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),
-            PeerMessage::Announce { .. } if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
             PeerMessage::Announce { listing, life, proves } => {
                 self.take_join_step(from, listing, life, proves)
             }
@@ -297,11 +307,7 @@ impl<S: StateMachine> Node<S> {
                     replicas.handle_traffic(cx.now, from, traffic);
                 }
             }
-            PeerMessage::Repair(message) => {
-                if let Some(replicas) = &state.replica_host.replicas {
-                    state.repair.handle_message(cx, replicas, from, message);
-                }
-            }
+            PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address } => {
                 state.diagnosis.note_invitation(cx, from, address);
                 state.gossiping.handle(cx, swim::Input::Met { id: from, address });
@@ -309,7 +315,12 @@ impl<S: StateMachine> Node<S> {
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 state.join.handle_removal_notice(cx, from)
             }
-            PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
+            PeerMessage::Notice { .. }
+            | PeerMessage::Dismissed { .. }
+            | PeerMessage::Stamp(_)
+            | PeerMessage::Unknown => {}
+            PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
+            PeerMessage::Superseded(by) => self.stop_for(by, from),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
             }
@@ -339,6 +350,12 @@ impl<S: StateMachine> Node<S> {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
             }
             PeerMessage::ClusterAge { time, .. } => state.other_clusters.hear_time(cx, from, time),
+        }
+    }
+
+    fn handle_repair_message(&mut self, from: NodeId, message: RepairMessage) {
+        if let Some(replicas) = &self.state.replica_host.replicas {
+            self.state.repair.handle_message(&mut self.cx, replicas, from, message);
         }
     }
 

@@ -95,6 +95,7 @@ impl<S: StateMachine> Node<S> {
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
             other @ (Some(
                 SnapshotTask::Saving(_)
+                | SnapshotTask::Repairing(_)
                 | SnapshotTask::Receiving(..)
                 | SnapshotTask::Restoring(..)
                 | SnapshotTask::Installing(..)
@@ -123,6 +124,10 @@ impl<S: StateMachine> Node<S> {
                     self.restore_received(decoded.as_mut());
                 }
                 self.cx.discard(length, decoded);
+            }
+            Some(SnapshotTask::Repairing(at)) => {
+                self.cx.event(Event::SnapshotRepaired { at });
+                self.consider_snapshot();
             }
             unfinished @ (Some(
                 SnapshotTask::Building(..)

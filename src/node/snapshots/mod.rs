@@ -56,6 +56,8 @@ pub(super) enum SnapshotTask {
     Freeing,
     /// A snapshot that this node has built is being saved.
     Saving(Snapshot),
+    /// The latest snapshot, which has this index, is being saved again, because its file is damaged.
+    Repairing(LogIndex),
     /// A snapshot that this leader sent in this term is being saved.
     Receiving(NodeId, Term, Snapshot),
     /// That snapshot is saved, and the state machine is to restore it.
@@ -134,6 +136,7 @@ impl Snapshots {
             SnapshotTask::Building(..)
             | SnapshotTask::Joining(..)
             | SnapshotTask::Freeing
+            | SnapshotTask::Repairing(_)
             | SnapshotTask::Recording => None,
         }
     }
@@ -254,6 +257,13 @@ impl Snapshots {
         self.task = Some(purpose(snapshot));
     }
 
+    /// Saves the latest snapshot again. If another one is in progress, the next pass of the scrub shows whether that is still needed.
+    pub(super) fn repair(&mut self, cx: &mut Context) {
+        if let (None, Some(latest)) = (&self.task, cx.snapshot.clone()) {
+            self.save(cx, latest, |snapshot| SnapshotTask::Repairing(snapshot.at.index));
+        }
+    }
+
     /// Compacts the log with a snapshot of this node, unless a later one was received meanwhile.
     pub(super) fn keep_own(
         &mut self,
@@ -286,6 +296,11 @@ impl Snapshots {
 
     /// Halts the node, because a snapshot could not be saved. If the disk was full before, tries again later.
     pub(super) fn handle_failed(&mut self, cx: &mut Context, reason: String) -> Result<(), Halt> {
+        if self.task.take_if(|task| matches!(task, SnapshotTask::Repairing(_))).is_some() {
+            // The memory has the only intact copy, which a halt would destroy.
+            cx.event(Event::SnapshotUnrepaired { reason });
+            return Ok(());
+        }
         let Some(SnapshotTask::Saving(snapshot)) = self.task.as_ref().filter(|_| self.lacks_room) else {
             return Err(Halt::SnapshotFailed { reason });
         };

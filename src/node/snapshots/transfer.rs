@@ -336,6 +336,7 @@ impl Transfers {
             | SnapshotTask::Installing(_, _, Snapshot { at, .. }) => *at == meta.at,
             SnapshotTask::Building(..)
             | SnapshotTask::Saving(_)
+            | SnapshotTask::Repairing(_)
             | SnapshotTask::Freeing
             | SnapshotTask::Recording => false,
         };

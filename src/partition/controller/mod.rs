@@ -49,6 +49,7 @@
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
 //! | `moves` | submitting, carrying out and canceling plans; evacuating nodes |
 //! | `progress` | the controller's progress through a plan |
+//! | `redundancy` | adding the replicas that partitions lack |
 //! | `search` | computing an evacuation plan, in the controller or in the driver |
 //! | `explain` | the state of a node and the reasons for it, for operators |
 //!
@@ -63,6 +64,7 @@ mod explain;
 mod leaders;
 mod moves;
 mod progress;
+mod redundancy;
 mod search;
 mod verdict;
 mod watch;
@@ -87,7 +89,7 @@ pub type Beat = Heartbeat;
 #[deprecated(note = "renamed to `NodeObservation`")]
 pub type Sight = NodeObservation;
 
-use self::progress::Moves;
+use self::progress::{Moves, Redundancy};
 use self::watch::Watch;
 use super::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
@@ -110,7 +112,9 @@ pub struct Settings {
     pub unfence_hold_max: Duration,
     /// Half-life of the count of recent fencings: the count is halved after this much time without a fencing.
     pub calm: Duration,
-    /// How long a node may stay fenced before its replicas are reassigned to other nodes. Zero disables this.
+    /// How long a node may stay fenced before its replicas are reassigned to other nodes.
+    ///
+    /// Zero disables this, and also keeps the controller from adding the replicas that a partition lacks.
     pub replace_after: Duration,
     /// Timeout after which a plan is canceled if it is waiting for an unavailable node or for its next part.
     pub plan_patience: Duration,
@@ -243,6 +247,7 @@ pub struct Controller {
     /// Node whose leaderships are being examined.
     examined: Option<LeaderRebalance>,
     moves: Moves,
+    redundancy: Redundancy,
 }
 
 impl Controller {
@@ -259,6 +264,7 @@ impl Controller {
             is_braking: false,
             examined: None,
             moves: Moves::start(now),
+            redundancy: Redundancy::default(),
         }
     }
 
@@ -353,6 +359,7 @@ impl Controller {
         let mut commands = self.reconcile_nodes(now, metadata, observation);
         commands.extend(self.move_leaders(now, metadata));
         commands.extend(self.reconcile_plan(now, metadata, observation));
+        commands.extend(self.restore_redundancy(now, metadata, observation));
         commands.retain(|command| self.ask(now, command));
         Review { commands, is_braking: self.is_braking }
     }

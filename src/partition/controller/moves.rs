@@ -275,21 +275,23 @@ fn redirect(
     commands
 }
 
-fn is_active(metadata: &Metadata, node: NodeId) -> bool {
+pub(super) fn is_active(metadata: &Metadata, node: NodeId) -> bool {
     metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
 }
 
 /// Cancels the reassignments in progress of a canceled plan.
 fn cancel_reassignments(changes: &[Change], metadata: &Metadata) -> Vec<Command> {
-    let under_way = changes.iter().filter_map(|change| {
-        let partition = metadata.partition(change.partition)?;
-        let moves = partition.reassignment.as_deref()?;
-        // A reassignment continues if canceling it could lose records.
-        let cancel = Command::CancelReassignment { partition: change.partition, epoch: partition.epoch };
-        let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
-        may.then_some(cancel)
-    });
-    under_way.take(AT_ONCE).collect()
+    changes.iter().filter_map(|change| cancellation(change.partition, metadata)).take(AT_ONCE).collect()
+}
+
+/// Returns the command that cancels the reassignment of a partition.
+pub(super) fn cancellation(id: PartitionId, metadata: &Metadata) -> Option<Command> {
+    let partition = metadata.partition(id)?;
+    let moves = partition.reassignment.as_deref()?;
+    // A reassignment continues if canceling it could lose records.
+    let cancel = Command::CancelReassignment { partition: id, epoch: partition.epoch };
+    let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
+    may.then_some(cancel)
 }
 
 /// Checks that the last submitted part of a plan equals the same part of `changes`. The earlier parts were checked when

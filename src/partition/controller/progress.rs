@@ -89,3 +89,12 @@ impl Moves {
         }
     }
 }
+
+/// What the controller remembers of missing replicas.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Redundancy {
+    /// Time since which some replicas are missing.
+    pub(super) since: Option<Instant>,
+    /// Last partition that was examined.
+    pub(super) after: Option<PartitionId>,
+}

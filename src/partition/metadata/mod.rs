@@ -42,6 +42,7 @@
 //! | `partition` | the state of a partition, and the rules for eligibility, elections and epochs |
 //! | `partitions` | commands for ISR changes, elections and reassignments |
 //! | `plans` | the plan in progress |
+//! | `short` | the index of partitions that lack replicas |
 //! | `spec` | topic configuration |
 //! | `survivor` | the metadata after a forced recovery from one node |
 //!
@@ -55,6 +56,7 @@ mod nodes;
 mod partition;
 mod partitions;
 mod plans;
+mod short;
 mod spec;
 mod survivor;
 mod topics;
@@ -69,6 +71,7 @@ pub use self::command::{Alteration, Command, Election, FenceReason, Outcome, Pla
 pub use self::nodes::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
 pub use self::plans::{ActivePlan, PLAN_PART};
+use self::short::Short;
 pub use self::spec::{Recovery, TopicSpec};
 pub(crate) use self::survivor::Copies;
 pub use self::survivor::Holding;
@@ -118,6 +121,8 @@ pub struct Metadata {
     of_node: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
+    /// Partitions with fewer replicas than their topics ask for; derived.
+    short: Short,
     /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
     lagging: BTreeMap<NodeId, usize>,
     /// Number of partitions; derived.
@@ -180,6 +185,7 @@ impl Default for Metadata {
             state,
             of_node: BTreeMap::new(),
             leaderless: BTreeSet::new(),
+            short: Short::default(),
             lagging: BTreeMap::new(),
             partitions: 0,
             deltas: Vec::new(),
@@ -351,6 +357,16 @@ impl Metadata {
         changed + proposed + before.abs_diff(self.partitions)
     }
 
+    /// Returns the partitions that lack replicas, and are not being reassigned.
+    pub(crate) fn short(&self) -> &BTreeSet<PartitionId> {
+        &self.short.waiting
+    }
+
+    /// Returns the partitions that lacked replicas when their reassignments began.
+    pub(crate) fn short_and_moving(&self) -> &BTreeSet<PartitionId> {
+        &self.short.moving
+    }
+
     /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = PartitionId> {
         self.of_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
@@ -397,6 +413,11 @@ impl Metadata {
     /// Returns the number of partitions for which a node [lags](Partition::lagging).
     pub(crate) fn lagging_count(&self, node: NodeId) -> usize {
         self.lagging.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns the number of replicas on a node.
+    pub(crate) fn replica_count(&self, node: NodeId) -> usize {
+        self.of_node.get(&node).map_or(0, BTreeSet::len)
     }
 
     /// Returns the plan in progress.
@@ -462,7 +483,9 @@ impl Metadata {
             return Err("the index of names has a name without a topic".to_owned());
         }
         let derived = Metadata::index(self.state.clone());
-        let is_derived = derived.of_node == self.of_node && derived.leaderless == self.leaderless;
+        let is_derived = derived.of_node == self.of_node
+            && derived.leaderless == self.leaderless
+            && derived.short == self.short;
         if is_derived && derived.lagging == self.lagging && derived.partitions == self.partitions {
             Ok(())
         } else {
@@ -484,6 +507,7 @@ impl Metadata {
                     metadata.leaderless.insert(id);
                 }
                 partition.count_lagging(&mut metadata.lagging);
+                metadata.short.note(id, partition, record.spec.replicas);
             }
         }
         metadata

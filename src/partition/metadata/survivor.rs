@@ -6,7 +6,7 @@
 //! The replica may be incomplete, but there is no better copy to wait for. Any other partition has no leader until an
 //! operator restarts it empty with [`Election::Unclean`](super::Election::Unclean).
 //!
-//! A topic keeps its replication factor, so the next plan copies its partitions to new nodes. Until then a partition
+//! A topic keeps its replication factor, so the controller copies its partitions to new nodes. Until then a partition
 //! may have fewer replicas than `min_in_sync`, and commits records with the replicas that it has.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -85,6 +85,7 @@ impl Metadata {
             effort::spend(10);
             let place = PartitionId { topic: id, number };
             self.leaderless.remove(&place);
+            self.short.forget(place);
             partition.uncount_lagging(&mut self.lagging);
             for node in &partition.replicas {
                 let partitions = self.of_node.entry(*node).or_default();

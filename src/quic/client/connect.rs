@@ -11,9 +11,11 @@ use super::lifecycle::Lifecycle;
 use super::simulated::SimulatedTransport;
 use super::{Client, ClientConfig, LocalNode, OWN_REQUESTS_MAX, Shared, TIMEOUT_MAX, Wire};
 use crate::base::id::PeerName;
+use crate::base::primitives::lock;
 use crate::base::rng::Seed;
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
+use crate::node::Lineage;
 use crate::quic::connection::endpoint::{self, EndpointRole};
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
 
@@ -39,7 +41,7 @@ impl Client {
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
         let connections = Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials);
-        Ok(Client::over(Wire::Quic(connections), renewal, config, environment.entropy))
+        Ok(Client::over(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))
     }
 
     /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
@@ -51,7 +53,7 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
-        let wire = Wire::Simulated(transport, credentials);
+        let wire = Wire::Simulated(transport, Box::new(credentials));
         Client::over(wire, CertificateReloader::default(), config, seed)
     }
 
@@ -93,6 +95,23 @@ impl Client {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         Client { patience: timeout.min(TIMEOUT_MAX), ..self.clone() }
+    }
+
+    /// Makes the client use only nodes that [continue](Lineage::continues) this lineage, on its new connections.
+    ///
+    /// A client from a file that names a lineage does so already. It treats any other node like one that rejects its certificate.
+    pub fn expect_lineage(&self, lineage: Lineage) {
+        if let Wire::Quic(connections) = &self.shared.wire {
+            lock(&connections.expectations).lineage = Some(lineage);
+        }
+    }
+
+    /// Makes the client also dial the node on its own host where that listens.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn reach_locally(&self, local: super::expectations::LocalAddress) {
+        if let Wire::Quic(connections) = &self.shared.wire {
+            lock(&connections.expectations).local = Some(local);
+        }
     }
 
     /// Returns a handle that replaces the client's certificate for new connections.

@@ -11,6 +11,7 @@ use quinn::{AsyncUdpSocket, VarInt};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
+use super::expectations::Expectations;
 use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, Sender};
 use crate::base::id::{ClusterName, NodeId, PeerName};
@@ -20,7 +21,7 @@ use crate::node::protocol::request::Direction;
 use crate::node::{Caller, Members, Request};
 use crate::quic::Credentials;
 use crate::quic::connection::closing::ClosedEndpoint;
-use crate::quic::connection::dial::{DialError, dial};
+use crate::quic::connection::dial::DialError;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::trust::sender_of;
 use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
@@ -59,6 +60,7 @@ pub(super) struct Connections {
     /// The credentials with which the client was opened.
     initial: Credentials,
     pub(super) cluster: ClusterName,
+    pub(super) expectations: Mutex<Expectations>,
     node_connections: Mutex<BTreeMap<PeerName, Slot>>,
     /// Reason of the last failed dial of each address that was not reached since.
     failures: Arc<Mutex<BTreeMap<PeerName, String>>>,
@@ -128,6 +130,7 @@ impl Connections {
             socket,
             initial: credentials.clone(),
             cluster: credentials.identity().cluster.clone(),
+            expectations: Mutex::default(),
             node_connections: Mutex::default(),
             failures: Arc::default(),
         }
@@ -205,7 +208,8 @@ impl Connections {
 
     /// Returns the certificate that the node at this address presents to a new connection.
     pub(super) async fn certificate_at(&self, address: &PeerName) -> Option<CertificateId> {
-        let connection = dial(&self.endpoint()?, address, &self.cluster).await.ok()?;
+        let expectations = lock(&self.expectations).clone();
+        let connection = expectations.dial(&self.endpoint()?, address, &self.cluster).await.ok()?;
         sender_of(&connection)?.certificate
     }
 
@@ -232,7 +236,8 @@ impl Connections {
             return Err(dial_error.clone().into());
         }
         let endpoint = self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?;
-        let connecting = connect(endpoint, address.clone(), self.cluster.clone());
+        let connecting =
+            connect(endpoint, address.clone(), self.cluster.clone(), lock(&self.expectations).clone());
         let (failures, address) = (Arc::clone(&self.failures), address.clone());
         let connecting = tokio::spawn(async move {
             let connected = connecting.await;
@@ -263,8 +268,9 @@ async fn connect(
     endpoint: Endpoint,
     address: PeerName,
     cluster: ClusterName,
+    expectations: Expectations,
 ) -> Result<(NodeId, RequestStream), DialError> {
-    let connection = dial(&endpoint, &address, &cluster).await?;
+    let connection = expectations.dial(&endpoint, &address, &cluster).await?;
     let identity = identify(&connection, &cluster).map_err(|hang_up| hang_up.to_string())?;
     let Caller::Node(node) = identity.caller else {
         let hang_up = CloseReason::NotANode(identity.to_string());
@@ -275,5 +281,7 @@ async fn connect(
         .trust
         .admit(&connection)
         .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
-    Ok((node, RequestStream::open(connection, trusted).await?))
+    let stream = RequestStream::open(connection, trusted).await?;
+    expectations.check(&stream).await?;
+    Ok((node, stream))
 }

@@ -29,6 +29,8 @@ pub struct ClusterHealth {
     pub leaderless: usize,
     /// The number of partitions with a replica outside the ISR, or with fewer replicas than their topic specifies.
     pub under_replicated: usize,
+    /// The members that are suspended because of a damaged disk, and have not been readmitted.
+    pub suspended: Vec<NodeId>,
 }
 
 /// The health of one member.
@@ -95,13 +97,14 @@ struct View {
 type Ready = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
-    /// Returns whether there is a leader, all members are ready and report nothing, and no replica is missing or out of sync.
+    /// Returns whether there is a leader, all members are present, ready and report nothing, and no replica is missing or out of sync.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_well =
             |it: &MemberHealth| it.not_ready.is_none() && it.problems.is_empty() && it.alarms.is_empty();
         self.leader.is_some()
             && self.members.iter().all(is_well)
+            && self.suspended.is_empty()
             && self.leaderless + self.under_replicated == 0
     }
 }
@@ -146,7 +149,14 @@ impl Client {
         let topics = metadata.iter().flat_map(Metadata::topics);
         let under_replicated = topics.map(|(_, topic)| count_under_replicated(topic)).sum();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
-        Ok(ClusterHealth { leader, members, pending_joins, leaderless, under_replicated })
+        Ok(ClusterHealth {
+            leader,
+            members,
+            pending_joins,
+            leaderless,
+            under_replicated,
+            suspended: listed.suspended,
+        })
     }
 
     async fn examine(&self, member: MemberStatus) -> (MemberHealth, View) {

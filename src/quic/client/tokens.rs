@@ -182,7 +182,7 @@ impl Client {
     pub(in crate::quic) fn credentials(&self) -> Credentials {
         match &self.shared.wire {
             Wire::Quic(connections) => connections.credentials(),
-            Wire::Simulated(_, credentials) => credentials.clone(),
+            Wire::Simulated(_, credentials) => Credentials::clone(credentials),
         }
     }
 

@@ -130,6 +130,7 @@ impl From<NodeBuilder> for NodeSettings {
             recorder,
             scrub_rate: None,
             priority: 0,
+            founding: crate::formation::Founding::Unrestricted,
             first_election: None,
             shared: None,
         }

@@ -193,6 +193,7 @@ impl NodeSettings {
             scrub_rate,
             priority,
             first_election,
+            founding,
             ..
         } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
@@ -202,7 +203,7 @@ impl NodeSettings {
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = seams.entropy.child("node", 0);
         let address = config.address.clone();
-        let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
+        let mut node = Node::start_with(founding, config, seed, durable, state_machine, clock.now())?;
         node.offload();
         node.set_priority(priority);
         node.set_first_election(first_election);

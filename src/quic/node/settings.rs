@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::driver::recorder;
+use crate::formation::Founding;
 use crate::node::Config;
 use crate::quic::join::SharedSettings;
 use crate::quic::{ConnectionLimits, Credentials, Environment};
@@ -37,6 +38,7 @@ pub(crate) struct NodeSettings {
     /// Limit of the scrub in bytes per second, if it is not the default.
     pub(crate) scrub_rate: Option<u64>,
     pub(crate) priority: u8,
+    pub(crate) founding: Founding,
     /// Election timeout after the bootstrap, if it is shorter than the others.
     pub(crate) first_election: Option<Duration>,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.

@@ -19,7 +19,7 @@ use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::to_u64;
 use crate::storage::folder::{Bytes, Folder, SystemFolder, failed};
-use crate::storage::segments::{SegmentStorage, is_of_store};
+use crate::storage::segments::{SegmentStorage, has_unused_store, is_of_store};
 use crate::storage::{Owner, Storage, StorageError};
 
 /// Name of the marker file in a directory to which a backup is being restored.
@@ -178,15 +178,16 @@ impl<B: Bytes> Write for FileWriter<B> {
 
 /// Checks that a backup can be restored into `folder`.
 ///
-/// The directory must be empty, except for a lock file, `lost+found` and the files of an incomplete restore.
+/// The directory must be empty, except for a lock file, `lost+found`, the files of an incomplete restore, and a store that no
+/// node has used.
 ///
 /// # Errors
 ///
 /// [`BackupError::NotEmpty`]. Nothing was changed.
 pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    let has_begun = names.iter().any(|name| name == BEGUN);
-    let is_left = |name: &str| has_begun && (name == BEGUN || is_of_store(name));
+    let is_void = names.iter().any(|name| name == BEGUN) || has_unused_store(folder);
+    let is_left = |name: &str| is_void && (name == BEGUN || is_of_store(name));
     match names.into_iter().find(|name| !NOTHING.contains(&name.as_str()) && !is_left(name)) {
         None => Ok(()),
         Some(name) => Err(BackupError::NotEmpty { place: folder.place(), name }),
@@ -249,7 +250,8 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
 #[cfg(feature = "config-base")]
 pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    let is_data = |name: &String| is_of_store(name) || name.starts_with("quarantine");
+    let is_unused = has_unused_store(folder);
+    let is_data = |name: &String| (is_of_store(name) && !is_unused) || name.starts_with("quarantine");
     Ok(!names.iter().any(|name| name == BEGUN) && names.iter().any(is_data))
 }
 

@@ -8,9 +8,11 @@ use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, Stored};
-use crate::base::id::{Offset, PartitionId, PeerName, TopicId, WriteId};
+use crate::base::id::{ClusterId, Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
+use crate::base::rng::Seed;
 use crate::base::time::WallSeconds;
+use crate::cluster_state::lineage::{Origin, draw_id};
 use crate::formation::FormationState;
 use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
@@ -26,6 +28,8 @@ pub struct Backup<R> {
     is_of_cluster: bool,
     wall: WallSeconds,
     database: Option<DatabaseHandle>,
+    /// The ID of the independent cluster that it becomes.
+    new_id: Option<ClusterId>,
 }
 
 impl<R: Read> Backup<R> {
@@ -72,6 +76,7 @@ impl<R: Read> Backup<R> {
             is_of_cluster,
             wall: system_time(),
             database: None,
+            new_id: None,
         })
     }
 
@@ -91,6 +96,28 @@ impl<R: Read> Backup<R> {
     #[must_use]
     pub fn with_database(self, stored: &Stored) -> Backup<R> {
         Backup { database: Some(stored.handle().clone()), ..self }
+    }
+
+    /// Makes the restore create an independent cluster, as for a [drill](crate::guide::backups#test-a-backup).
+    ///
+    /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the backup, and is no peer of it.
+    #[must_use]
+    pub fn independent(self, seed: Seed) -> Backup<R> {
+        Backup { new_id: Some(draw_id(seed)), ..self }
+    }
+
+    /// Returns whether the restore creates an [independent](Self::independent) cluster.
+    #[must_use]
+    pub fn is_independent(&self) -> bool {
+        self.new_id.is_some()
+    }
+
+    /// Returns the addresses of all members in the backup.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn member_addresses(&self) -> Result<Vec<PeerName>, StartError> {
+        let (members, cluster_state) = (self.survivor()?.members, self.durable().cluster_state()?);
+        let listed = cluster_state.directory().iter().filter(|(node, _)| members.contains(*node));
+        Ok(listed.map(|(_, listing)| listing.address.clone()).collect())
     }
 
     /// Reads the whole backup, and checks its checksums.
@@ -143,7 +170,12 @@ impl<R: Read> Backup<R> {
     }
 
     fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
-        let recovery = self.durable().survive_from(self.head.owner.node, self.owner.node, self.wall)?;
+        let recovery = self.durable().survive_from(
+            self.head.owner.node,
+            self.owner.node,
+            self.wall,
+            (Origin::Restore, self.new_id),
+        )?;
         Ok(copies.iter().fold(recovery, ForcedRecovery::with_copies))
     }
 

@@ -1,7 +1,8 @@
 //! A segment in memory, and the records that are valid in it.
 //!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
-//! the result. Other parts of a record are never corrected.
+//! the result. A damaged header, of the segment or of a record, is rebuilt from the records around it, if a checksum confirms the
+//! result. The rest of a record's body is never corrected.
 
 use std::io;
 
@@ -27,6 +28,8 @@ pub(super) struct Content {
     pub(super) bytes: Vec<u8>,
     /// Offsets and right values of the bytes that were corrected. The file still has the wrong ones.
     pub(super) corrections: Vec<(u64, u8)>,
+    /// Offset after the last record that was looked at, and its header.
+    previous: Option<(u64, Header)>,
 }
 
 /// A decoded record.
@@ -102,14 +105,62 @@ impl Content {
     }
 
     fn of(bytes: Vec<u8>, number: u64, owner: u64) -> Result<Content, Fault> {
-        let segment = Segment::decode(&bytes).map_err(Fault::Header)?;
+        let segment = match Segment::decode(&bytes) {
+            Err(HeaderError::Torn) => Segment::rebuild(&bytes, number, owner).ok_or(HeaderError::Torn),
+            decoded => decoded,
+        };
+        let segment = segment.map_err(Fault::Header)?;
         if segment.owner != owner {
             return Err(Fault::Owner);
         }
         if segment.number != number {
             return Err(Fault::Body(format!("its header belongs to segment {}", segment.number)));
         }
-        Ok(Content { segment, bytes, corrections: Vec::new() })
+        let mut content = Content { segment, bytes, corrections: Vec::new(), previous: None };
+        content.correct_header(0, &segment.encode());
+        Ok(content)
+    }
+
+    /// Makes sure that a header has these bytes.
+    fn correct_header(&mut self, offset: u64, right: &[u8]) {
+        let found = &mut self.bytes[to_usize(offset)..][..right.len()];
+        if found == right {
+            return;
+        }
+        let wrong = (offset..).zip(found.iter().zip(right)).filter(|(_, (found, right))| found != right);
+        self.corrections.extend(wrong.map(|(at, (_, right))| (at, *right)));
+        found.copy_from_slice(right);
+        let name = segment_name(self.segment.number);
+        tracing::warn!(
+            "the header at byte {offset} of {name} is damaged; it is corrected, but check the disk"
+        );
+        metrics::counter!("rivven_damage_found_total").increment(1);
+    }
+
+    /// Rebuilds the invalid header at `offset`, if a record must begin there and its body is intact.
+    fn rebuild_header(&mut self, offset: u64) -> Option<Header> {
+        let bytes = self.bytes.get(to_usize(offset)..)?;
+        let (damaged, rest) = (Header::decode_any(bytes)?, &bytes[RECORD_HEADER_BYTES..]);
+        let (serial, before) = (damaged.serial, damaged.before);
+        let chains: Vec<(u64, u32)> = match self.previous {
+            Some((end, previous)) if end == offset => vec![(previous.serial + 1, previous.checksum)],
+            // The predecessor is in another segment, so only a flipped bit in these two fields can be undone.
+            _ if offset == HEADER_BYTES => {
+                let serials = (0..u64::BITS).map(|bit| (serial ^ 1 << bit, before));
+                let befores = (0..u32::BITS).map(|bit| (serial, before ^ 1 << bit));
+                [(serial, before)].into_iter().chain(serials).chain(befores).collect()
+            }
+            _ => return None,
+        };
+        let (record, used): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
+        let body = rest.get(..used.checked_add(to_usize(logs::payload_bytes(record.logs())))?)?;
+        let next = self.header(offset + record_bytes(body.len()));
+        let mut possible =
+            chains.into_iter().map(|(serial, before)| self.segment.header_of(offset, serial, before, body));
+        let header = possible
+            .find(|it| it.is_confirmed_by(&damaged) || next.is_some_and(|next| next.before == it.checksum))?;
+        self.correct_header(offset, &header.encode());
+        Some(header)
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -118,7 +169,8 @@ impl Content {
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
     pub(super) fn record(&mut self, offset: u64) -> Option<Header> {
-        let header = self.header(offset)?;
+        let header = self.header(offset).or_else(|| self.rebuild_header(offset))?;
+        self.previous = Some((offset + record_bytes(header.length), header));
         let is_valid =
             self.segment.holds(offset, header, self.body(offset, header)) || self.correct(offset, header);
         is_valid.then_some(header)

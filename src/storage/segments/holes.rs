@@ -3,10 +3,11 @@
 use std::io;
 
 use super::SegmentStorage;
+use super::content::Fault;
 use super::current::Full;
-use super::gap::{Gap, set_aside};
+use super::gap::{self, Gap, set_aside};
 use super::spares::{is_full, segment_name};
-use crate::storage::folder::Folder;
+use crate::storage::folder::{Folder, is_lost};
 
 impl<F: Folder> SegmentStorage<F> {
     /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
@@ -37,6 +38,28 @@ impl<F: Folder> SegmentStorage<F> {
     pub(super) fn needs_snapshot(&self, number: u64) -> bool {
         let all = self.full.iter().copied().chain([self.current.fill()]);
         all.take_while(|full| full.number <= number).any(|full| full.highest > self.state.start())
+    }
+
+    /// Writes a gap again if its file is damaged or missing.
+    pub(super) fn verify_gap(&mut self, number: u64) -> io::Result<()> {
+        match Gap::load(&self.folder, "", number, self.owner) {
+            Ok(Some(_)) => return Ok(()),
+            Err(Fault::System(error)) if !is_lost(&error) => {
+                tracing::warn!(%error, "the scrub cannot read {}", gap::name(number));
+                return Ok(());
+            }
+            Ok(None) | Err(_) => {}
+        }
+        tracing::error!(
+            "{} in {} is damaged, and will be replaced; check the disk",
+            gap::name(number),
+            self.folder.place()
+        );
+        metrics::counter!("rivven_damage_found_total").increment(1);
+        match self.write_gap(number) {
+            Err(error) if is_full(&error) => Ok(()),
+            written => written.and_then(|()| self.folder.sync()),
+        }
     }
 
     fn write_gap(&mut self, number: u64) -> io::Result<()> {

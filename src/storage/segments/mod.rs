@@ -45,6 +45,7 @@ mod checkpoint;
 mod content;
 mod current;
 mod format;
+mod founding;
 mod gap;
 mod heads;
 mod heads_cache;
@@ -92,6 +93,7 @@ use crate::partition::log::{Logs, Read, Room, What};
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 
+pub(crate) use self::founding::has_unused_store;
 pub use self::recovery::Progress;
 pub use self::salvage::Salvage;
 pub use self::sweep::Survey;
@@ -107,7 +109,7 @@ const INDEX_BYTES: usize = 64 * 1024 * 1024;
 const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
-pub(super) fn is_of_store(name: &str) -> bool {
+pub(crate) fn is_of_store(name: &str) -> bool {
     NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 

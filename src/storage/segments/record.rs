@@ -90,6 +90,20 @@ impl Segment {
         Ok(Segment { number: u64_at(body, 16), salt: u64_at(body, 24), owner: u64_at(body, 32) })
     }
 
+    /// Rebuilds the damaged header of a segment from its first record, if that is intact.
+    ///
+    /// If the salt is damaged, too, the record's header yields one with the same effect on all checksums. Its body confirms that.
+    pub(super) fn rebuild(bytes: &[u8], number: u64, owner: u64) -> Option<Segment> {
+        let record = bytes.get(to_usize(HEADER_BYTES)..)?;
+        let (header, stored) = (Header::decode(record)?, u64_at(bytes, 24));
+        let with = |flipped: u64| Segment { number, salt: stored ^ flipped, owner };
+        let checksum = |flipped| with(flipped).header_checksum(HEADER_BYTES, &header);
+        let segment = with(Solver::of(checksum).find(header.own ^ checksum(0)));
+        segment
+            .holds(HEADER_BYTES, header, &record[RECORD_HEADER_BYTES..][..header.length])
+            .then_some(segment)
+    }
+
     /// Returns the checksum of a record at `offset`.
     fn checksum(&self, offset: u64, serial: u64, before: u32, body: &[u8]) -> u32 {
         crc32c_append(self.location_checksum(offset, serial, before), body)
@@ -116,18 +130,18 @@ impl Segment {
     ///
     /// Fills in the header, adds the padding, and returns the checksum.
     pub(super) fn seal(&self, offset: u64, serial: u64, before: u32, record: &mut Vec<u8>) -> u32 {
-        let length = record.len() - RECORD_HEADER_BYTES;
-        let checksum = self.checksum(offset, serial, before, &record[RECORD_HEADER_BYTES..]);
-        let own = self.header_checksum(offset, &Header { length, checksum, serial, before, own: 0 });
-        let length = u32::try_from(length).expect("a batch is smaller than 4 GiB");
-        record[0..4].copy_from_slice(&length.to_le_bytes());
-        record[4..8].copy_from_slice(&checksum.to_le_bytes());
-        record[8..16].copy_from_slice(&serial.to_le_bytes());
-        record[16..20].copy_from_slice(&before.to_le_bytes());
-        record[20..24].copy_from_slice(&own.to_le_bytes());
+        let header = self.header_of(offset, serial, before, &record[RECORD_HEADER_BYTES..]);
+        record[..RECORD_HEADER_BYTES].copy_from_slice(&header.encode());
         let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
-        checksum
+        header.checksum
+    }
+
+    /// Returns the header of a record with this body at `offset`.
+    pub(super) fn header_of(&self, offset: u64, serial: u64, before: u32, body: &[u8]) -> Header {
+        let checksum = self.checksum(offset, serial, before, body);
+        let header = Header { length: body.len(), checksum, serial, before, own: 0 };
+        Header { own: self.header_checksum(offset, &header), ..header }
     }
 
     /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
@@ -152,53 +166,87 @@ impl Segment {
 impl Header {
     /// Decodes a possible header of a record. Returns `None` if its length is impossible.
     pub(super) fn decode(bytes: &[u8]) -> Option<Header> {
+        Header::decode_any(bytes).filter(|it| it.length > 0 && it.length <= bytes.len() - RECORD_HEADER_BYTES)
+    }
+
+    /// Decodes the fields of a header, which may be damaged.
+    pub(super) fn decode_any(bytes: &[u8]) -> Option<Header> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
         let length = usize::try_from(u32_at(bytes, 0)).ok()?;
         let (checksum, serial) = (u32_at(bytes, 4), u64_at(bytes, 8));
-        let header = Header { length, checksum, serial, before: u32_at(bytes, 16), own: u32_at(bytes, 20) };
-        let fits = length > 0 && length <= bytes.len() - RECORD_HEADER_BYTES;
-        fits.then_some(header)
+        Some(Header { length, checksum, serial, before: u32_at(bytes, 16), own: u32_at(bytes, 20) })
+    }
+
+    pub(super) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
+        let mut bytes = [0; RECORD_HEADER_BYTES];
+        let length = u32::try_from(self.length).expect("a batch is smaller than 4 GiB");
+        bytes[0..4].copy_from_slice(&length.to_le_bytes());
+        bytes[4..8].copy_from_slice(&self.checksum.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.serial.to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.before.to_le_bytes());
+        bytes[20..24].copy_from_slice(&self.own.to_le_bytes());
+        bytes
+    }
+
+    /// Returns whether one of the two checksums of a damaged header confirms this one.
+    pub(super) fn is_confirmed_by(&self, damaged: &Header) -> bool {
+        // With a body as long as the encoded length, the location cancels out of `own`. A stale record would match it.
+        self.checksum == damaged.checksum || (self.own == damaged.own && self.length != size_of::<u64>())
     }
 }
 
-/// Finds the offset for which a record was written, wherever it lies now.
+/// Finds the 32 bits of a number that a checksum covers, from the difference that they make to it.
 ///
-/// A CRC is linear: each bit of the offset always makes the same difference to the checksum of a header.
-pub(super) struct Offsets<'a> {
-    segment: &'a Segment,
+/// A CRC is linear: each bit of its input always makes the same difference.
+struct Solver {
     /// Differences, each with the bits that make it. No two have the same highest bit.
     differences: Vec<(u32, u64)>,
 }
 
-impl Offsets<'_> {
-    pub(super) fn of(segment: &Segment) -> Offsets<'_> {
-        let mut offsets = Offsets { segment, differences: Vec::new() };
-        let any = Header { length: 0, checksum: 0, serial: 0, before: 0, own: 0 };
+impl Solver {
+    fn of(checksum: impl Fn(u64) -> u32) -> Solver {
+        let mut solver = Solver { differences: Vec::new() };
         for bit in (0..u32::BITS).map(|bit| 1 << bit) {
-            let difference = segment.header_checksum(bit, &any) ^ segment.header_checksum(0, &any);
-            let new = offsets.explain(difference, bit);
-            offsets.differences.push(new);
+            let new = solver.explain(checksum(bit) ^ checksum(0), bit);
+            solver.differences.push(new);
         }
-        offsets
+        solver
     }
 
-    /// Removes all known differences from `difference`. Returns the rest, and adds the bits that make them to `offset`.
-    fn explain(&self, mut difference: u32, mut offset: u64) -> (u32, u64) {
+    /// Removes all known differences from `difference`. Returns the rest, and adds the bits that make them to `number`.
+    fn explain(&self, mut difference: u32, mut number: u64) -> (u32, u64) {
         let has_same_top = |difference: u32| {
             move |known: &&(u32, u64)| known.0.leading_zeros() == difference.leading_zeros()
         };
         while let Some((known, bits)) = self.differences.iter().find(has_same_top(difference)) {
             difference ^= known;
-            offset ^= bits;
+            number ^= bits;
         }
-        (difference, offset)
+        (difference, number)
+    }
+
+    fn find(&self, difference: u32) -> u64 {
+        self.explain(difference, 0).1
+    }
+}
+
+/// Finds the offset for which a record was written, wherever it lies now.
+pub(super) struct Offsets<'a> {
+    segment: &'a Segment,
+    solver: Solver,
+}
+
+impl Offsets<'_> {
+    pub(super) fn of(segment: &Segment) -> Offsets<'_> {
+        let any = Header { length: 0, checksum: 0, serial: 0, before: 0, own: 0 };
+        Offsets { segment, solver: Solver::of(|offset| segment.header_checksum(offset, &any)) }
     }
 
     /// Returns the offset for which this header was written. For other bytes it is any number.
     pub(super) fn find(&self, header: &Header) -> u64 {
-        self.explain(header.own ^ self.segment.header_checksum(0, header), 0).1
+        self.solver.find(header.own ^ self.segment.header_checksum(0, header))
     }
 }
 

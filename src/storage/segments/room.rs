@@ -112,7 +112,7 @@ impl<F: Folder> SegmentStorage<F> {
             let before = self.spares.count();
             while self.spares.count() <= before {
                 if !self.tidy_some()? {
-                    let reason = "the disk is full: restart the node, and delete a topic or free some space";
+                    let reason = "the disk is full: free some space, or restart the node and delete a topic";
                     return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
                 }
             }

@@ -1,13 +1,15 @@
 //! The store's part of the [scrub and the repair](crate::partition::upkeep).
 //!
-//! A step of the scrub reads one segment. A pass begins at a random one, so that a node which restarts often still reads all
-//! of them. Segments in which a read has failed come first.
+//! A step of the scrub reads one segment, and a piece of the snapshot. A pass begins at a random segment, so that a node which
+//! restarts often still reads all of them. Segments in which a read has failed come first.
 //!
 //! | damage | remedy |
 //! |---|---|
-//! | a flipped bit in a payload | The right byte is written back. |
+//! | a flipped bit in a payload, or a damaged header | The right bytes are written back. |
 //! | other damage to a payload | The batch of another replica is appended, as if it was moved. The old bytes are dead. |
 //! | a hole: anything else | The same for the batches in the hole. Then a [gap](super::gap) replaces the segment. |
+//! | any damage to a gap | It is written again. |
+//! | any damage to the snapshot | The node saves it again. |
 
 use core::ops::Range;
 use std::io;
@@ -35,11 +37,16 @@ impl<F: Folder> SegmentStorage<F> {
         let mut found = Scrubbed::default();
         let number = self.scrub.suspects.pop_first().or_else(|| {
             let next = self.next_of_pass();
-            found.ends_pass = self.scrub.pass.is_empty();
+            let check = self.scrub.snapshot.take();
+            self.scrub.snapshot = check.and_then(|check| self.snapshots.continue_check(check, &mut found));
+            found.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
             next
         });
-        if let Some(full) = number.and_then(|number| self.segment(number)).filter(|full| !full.is_gap()) {
-            found.bytes = full.length;
+        let segment = number.and_then(|number| self.segment(number));
+        if let Some(gap) = segment.filter(Full::is_gap) {
+            self.verify_gap(gap.number)?;
+        } else if let Some(full) = segment {
+            found.bytes += full.length;
             match scan(&self.folder, self.owner, &full) {
                 Ok(heads) => found.damaged = self.examine(&full, &heads)?,
                 Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
@@ -53,7 +60,7 @@ impl<F: Folder> SegmentStorage<F> {
         }
         self.replace_holes()?;
         let left = self.scrub.pass.iter().filter_map(|number| self.segment(*number));
-        found.remaining_bytes = left.map(|full| full.length).sum();
+        found.remaining_bytes += left.map(|full| full.length).sum::<u64>();
         found.has_suspects = !self.scrub.suspects.is_empty();
         found.wants_snapshot =
             self.scrub.holes.keys().next_back().is_some_and(|last| self.needs_snapshot(*last));
@@ -61,12 +68,13 @@ impl<F: Folder> SegmentStorage<F> {
     }
 
     fn next_of_pass(&mut self) -> Option<u64> {
-        if self.scrub.pass.is_empty() {
+        if self.scrub.pass.is_empty() && self.scrub.snapshot.is_none() {
             let (last, scrub) = (self.current.segment.number, &mut self.scrub);
             let first = self.full.front().map_or(last, |full| full.number);
             scrub.pass = (first..=last).collect();
             scrub.pass.rotate_left(to_usize(self.salt % (last - first + 1)));
             scrub.suspected.clear();
+            scrub.snapshot = self.snapshots.begin_check();
         }
         self.scrub.pass.pop_front()
     }

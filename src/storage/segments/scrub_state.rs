@@ -2,11 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::snapshots::SnapshotCheck;
+
 /// Progress of the scrub, and the segments that it has found to be damaged.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
     /// Segments that are left of this pass.
     pub(super) pass: VecDeque<u64>,
+    /// The snapshot, if a part of it is left of this pass.
+    pub(super) snapshot: Option<SnapshotCheck>,
     /// Segments that are read before them.
     pub(super) suspects: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.

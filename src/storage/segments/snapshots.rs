@@ -7,20 +7,24 @@
 //! A file is written under another name, synced, and then renamed. So a file with the name of a snapshot is
 //! complete. The log records which snapshot is the current one.
 
+use core::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::spares::{PIECE_BYTES, Spares, is_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
+use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
 use crate::storage::folder::{Bytes as _, Folder, is_lost};
 use crate::storage::{SnapshotSaver, StorageError};
 
 /// Length of the header before the state, in bytes.
 const HEADER_BYTES: usize = 16;
+/// Number of bytes that one step of the scrub verifies.
+const CHECKED_BYTES: u64 = 16 * 1024 * 1024;
 /// Name of a file that is not complete yet.
 const UNFINISHED: &str = "snapshot.new";
 
@@ -28,7 +32,7 @@ const UNFINISHED: &str = "snapshot.new";
 const NO_ROOM: &str = "snapshot.full";
 
 /// Advice when there is no room for a snapshot.
-const FULL: &str = "the disk is full: restart the node, and delete keys or topics, or free some space";
+const FULL: &str = "the disk is full: free some space, or restart the node and delete keys or topics";
 
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles<F> {
@@ -69,6 +73,53 @@ impl<F: Folder> SnapshotFiles<F> {
             Err(error) if is_lost(&error) => Err(damaged(&format!("the disk cannot read it: {error}"))),
             Err(error) => Err(self.failed(&error)),
         }
+    }
+
+    /// Begins to verify the current snapshot, if there is one.
+    pub(super) fn begin_check(&self) -> Option<SnapshotCheck> {
+        lock(&self.named).current.map(|at| SnapshotCheck { at, read: 0, hasher: Box::default() })
+    }
+
+    /// Verifies the next piece. Returns the rest of the work, unless the snapshot has been replaced since.
+    pub(super) fn continue_check(
+        &self,
+        mut check: SnapshotCheck,
+        found: &mut Scrubbed,
+    ) -> Option<SnapshotCheck> {
+        let name = name(lock(&self.named).current.filter(|at| *at == check.at)?);
+        let mut read = || -> io::Result<Option<bool>> {
+            let (file, mut stored) = (self.folder.open(&name)?, [0; HEADER_BYTES]);
+            let Some(length) = file.length()?.checked_sub(to_u64(HEADER_BYTES)) else {
+                return Ok(Some(false));
+            };
+            let mut piece = vec![0; to_usize(length.saturating_sub(check.read).min(CHECKED_BYTES))];
+            file.read(to_u64(HEADER_BYTES) + check.read, &mut piece)?;
+            check.hasher.update(&piece);
+            check.read += to_u64(piece.len());
+            found.bytes += to_u64(piece.len());
+            if check.read < length {
+                found.remaining_bytes += length - check.read;
+                return Ok(None);
+            }
+            file.read(0, &mut stored)?;
+            Ok(Some(stored == header_of(length, check.hasher.digest())))
+        };
+        match read() {
+            Ok(None) => return Some(check),
+            Ok(Some(true)) => {}
+            Err(error) if error.kind() != io::ErrorKind::NotFound && !is_lost(&error) => {
+                tracing::warn!(%error, "the scrub cannot read {name}");
+            }
+            Ok(Some(false)) | Err(_) => {
+                tracing::error!(
+                    "{name} in {} is damaged, and will be replaced; check the disk",
+                    self.folder.place()
+                );
+                metrics::counter!("rivven_damage_found_total").increment(1);
+                found.is_snapshot_damaged = true;
+            }
+        }
+        None
     }
 
     /// Saves a snapshot if it was not saved before the batch that refers to it.
@@ -154,10 +205,31 @@ fn name(at: Position) -> String {
 }
 
 fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
+    header_of(to_u64(state.len()), xxh3_64(state))
+}
+
+fn header_of(length: u64, checksum: u64) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    header[..8].copy_from_slice(&to_u64(state.len()).to_le_bytes());
-    header[8..].copy_from_slice(&xxh3_64(state).to_le_bytes());
+    header[..8].copy_from_slice(&length.to_le_bytes());
+    header[8..].copy_from_slice(&checksum.to_le_bytes());
     header
+}
+
+/// The progress of the scrub through a snapshot.
+pub(super) struct SnapshotCheck {
+    at: Position,
+    /// Bytes of the state that the hasher has seen.
+    read: u64,
+    hasher: Box<Xxh3>,
+}
+
+impl fmt::Debug for SnapshotCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotCheck")
+            .field("at", &self.at)
+            .field("read", &self.read)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Snapshots that the threads of a log have to know. The storage thread and the saver share it.

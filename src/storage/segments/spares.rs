@@ -28,7 +28,7 @@ pub(super) enum Creation {
 
 impl Creation {
     /// Returns the name of the file until it is complete.
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Creation::Now => "new",
             Creation::InAdvance => "new-in-advance",

@@ -2,14 +2,19 @@
 //!
 //! These checks compare the log with what the state machines did and what the clients observed. They run at the end,
 //! when every node has applied the whole log.
+//!
+//! A recovery or a restore splits the log into two branches. Each observation is judged on the branch that has its index.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{Entry, Page, Range, SYSTEM_KEYS, Transacted};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::Durable;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
@@ -115,12 +120,60 @@ pub struct Coordination {
     locks: MutualExclusion,
     /// Session of each transaction that has one.
     sessions: BTreeMap<LogIndex, LogIndex>,
+    /// The entries that were read, each with its index and the feature level before it.
+    log: Vec<(LogIndex, Bytes, u16)>,
+    /// The branch that ended with a loss, and the last index of its longest log.
+    lost: Option<(Box<Coordination>, LogIndex)>,
+    /// Index at which this branch began. What the state machines report up to there belongs to no branch.
+    base: LogIndex,
+}
+
+impl Observation {
+    /// Returns the lowest and the highest index that it refers to.
+    fn indexes(&self) -> (LogIndex, LogIndex) {
+        let index = match self {
+            Observation::Read { from, until, .. } => return (*from, *until),
+            Observation::Transacted { done, .. } => done.at,
+            Observation::Scanned { page, .. } => page.at,
+            Observation::Watched(watched) => watched.after,
+            Observation::Compacted { after, .. } => *after,
+            Observation::Executed { session, .. } | Observation::Relies { session, .. } => *session,
+            Observation::Held(tenure) => tenure.token,
+        };
+        (index, index)
+    }
 }
 
 impl Coordination {
     /// Begins before the first entry of the log. The clocks are even if none of them jumps or drifts.
     pub fn new(are_clocks_even: bool) -> Coordination {
         Coordination { are_clocks_even, read: BIRTH.index, ..Coordination::default() }
+    }
+
+    /// Begins the branch of a survivor whose disk `held` this log, and whose log continues at `base`.
+    pub fn continues_alone(&mut self, held: &Durable, last: LogIndex, base: LogIndex) {
+        let lost = core::mem::replace(self, Coordination::new(self.are_clocks_even));
+        let saved = held.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
+        for (index, entry, level) in lost.log.iter().filter(|(index, ..)| *index <= saved) {
+            self.level = *level;
+            self.read_entry(*index, entry);
+        }
+        let restored =
+            held.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
+        self.is_incomplete |= lost.is_incomplete || lost.read < saved || restored.is_none();
+        let mut state = restored.map(|(state, _)| state).unwrap_or_default();
+        for entry in &held.entries {
+            let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
+            self.level = state.metadata().feature_level();
+            self.read_entry(entry.at.index, command);
+            state.apply(entry.at, command, |_| Bytes::new());
+        }
+        for session in self.leases.continues_alone() {
+            self.transactions.session_ended(base, session);
+        }
+        self.transactions.forget_answers();
+        (self.read, self.base, self.now) = (base, base, lost.now);
+        self.lost = Some((Box::new(lost), last));
     }
 
     /// Sets the simulated time, in nanoseconds since the run began.
@@ -144,7 +197,8 @@ impl Coordination {
         }
     }
 
-    fn read_entry(&mut self, index: LogIndex, entry: &[u8]) {
+    fn read_entry(&mut self, index: LogIndex, entry: &Bytes) {
+        self.log.push((index, entry.clone(), self.level));
         for session in self.leases.pass(index, entry, self.level, self.now) {
             self.transactions.session_ended(index, session);
         }
@@ -175,7 +229,7 @@ impl Coordination {
     /// Records a command that a state machine has executed.
     pub fn executed(&mut self, executed: &Executed) {
         self.applied = self.applied.max(executed.index);
-        if is_transaction(&executed.command) {
+        if executed.index > self.base && is_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
         }
     }
@@ -183,11 +237,21 @@ impl Coordination {
     /// Records that a state machine has learned of the end of a session.
     pub fn session_ended(&mut self, end: SessionEnd) {
         self.applied = self.applied.max(end.index);
-        self.leases.record_end(end);
+        if end.index > self.base {
+            self.leases.record_end(end);
+        }
     }
 
     /// Records what a client has learned.
     pub fn observed(&mut self, observation: Observation) {
+        let (from, until) = observation.indexes();
+        if let Some((lost, last)) = self.lost.as_mut().filter(|(_, last)| from <= *last) {
+            // Either branch may have answered a read that was in flight at the loss.
+            if until <= *last {
+                lost.observed(observation);
+            }
+            return;
+        }
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
             Observation::Held(_) => Rule::MutualExclusion,
@@ -230,13 +294,18 @@ impl Coordination {
 
     /// Returns the number of observations that each rule judges, or `None` if an entry is missing.
     pub fn judged(&self) -> Option<BTreeMap<Rule, u64>> {
-        (!self.is_incomplete).then(|| self.observations.clone())
+        let mut counts = self.lost.as_ref().and_then(|(lost, _)| lost.judged()).unwrap_or_default();
+        for (rule, count) in &self.observations {
+            *counts.entry(*rule).or_default() += count;
+        }
+        (!self.is_incomplete).then_some(counts)
     }
 
     /// Judges all rules. Returns nothing if an entry is missing.
     pub fn judge(&self, shape: &Shape) -> Vec<Verdict> {
+        let mut verdicts = self.lost.as_ref().map(|(lost, _)| lost.judge(shape)).unwrap_or_default();
         if self.is_incomplete {
-            return Vec::new();
+            return verdicts;
         }
         let changes = self.transactions.changes();
         let healed = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
@@ -245,7 +314,7 @@ impl Coordination {
         // Otherwise the store cannot tell which keys the compacted changes had.
         let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
             && !shape.knobs.contains_key(&Knob::ChangeGroups);
-        vec![
+        verdicts.extend([
             self.leases.judge(self.read, self.applied),
             if self.are_clocks_even { self.leases.judge_promises() } else { Ok(()) },
             if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
@@ -255,7 +324,8 @@ impl Coordination {
             self.transactions.judge(self.read, self.applied),
             self.watches.judge(changes, self.read),
             self.locks.judge(changes, self.read, self.are_clocks_even),
-        ]
+        ]);
+        verdicts
     }
 
     /// Returns the rare branches that the log and the observations show, and how often.
@@ -276,10 +346,8 @@ impl Coordination {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use rivven_cluster::id::{BootId, NodeId, Term, Token};
     use rivven_cluster::kv::{KeyValue, Operation, Transaction};
-    use rivven_cluster::ledger::ClusterState;
     use rivven_cluster::partition::metadata::Command;
     use rivven_cluster::partition::metadata::command::Registration;
     use rivven_cluster::raft::Position;

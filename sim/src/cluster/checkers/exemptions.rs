@@ -7,8 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::conditions::Trial;
+use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::FaultKind;
 
 /// Why the simulator may make an exemption.
@@ -35,7 +35,7 @@ impl fmt::Display for Ground {
     }
 }
 
-const IDENTITY: Ground = Ground::Open("cluster identity and disaster recovery");
+const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
 const RECORDS: Ground = Ground::Open("a replicated start, producer epochs and fair shares for records");
 const STATE_ON_DISK: Ground = Ground::Open("state on disk for SQL");
 const ACCESS: Ground = Ground::Open("rights and certificates that change");
@@ -114,16 +114,22 @@ exemptions! {
     MovesWait "one partition out of sync excuses all drains" RECORDS,
     UnprovedRecords "an answer needs no proof while its partition cannot commit" RECORDS,
     LoadYields "producers use an eighth of a slow link" RECORDS,
-    AfterRecovery "locks, time and linearizability are not judged after a recovery" IDENTITY,
-    LostNodesStayAway "lost nodes never return" IDENTITY,
-    SplitBrain "a split brain is judged briefly, by one rule" IDENTITY,
-    FounderWipedInCalm "a founder is wiped only while all members run" IDENTITY,
-    PreparedOperation "an operation gets all nodes, or a period without faults" IDENTITY,
-    MinorityDamaged "damage spares a majority, and the world undoes it in the last copy" IDENTITY,
-    DamagedNodeExcused "a node with a once damaged disk may diverge or halt" IDENTITY,
-    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end" IDENTITY,
-    SoundReleases "nodes of earlier releases meet no disk fault or maintenance" IDENTITY,
-    BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" IDENTITY,
+    LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world"
+        manual("limits", "Below feature level 6, the lost nodes must stay away."),
+    SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule"
+        manual("limits", "Without a founding record, only timing prevents a second bootstrap."),
+    FounderWipedInCalm "a founder without a founding record is wiped only while all members run"
+        manual("limits", "Without a founding record, only timing prevents a second bootstrap."),
+    QuorumWiped "a run ends whose founder was wiped before two other nodes voted"
+        manual("troubleshooting", "If a majority of the voters is lost for good, the cluster does not recover by itself."),
+    MinorityDamaged "the world undoes damage that a start finds on a majority, or in the last copy"
+        manual("limits", "Votes, log entries or headers are lost or corrupted on a majority of the nodes before any of them is repaired."),
+    DamagedNodeExcused "a node with a damaged disk may quarantine its store, or refuse to start"
+        manual("damage", "Only damage that may affect its Raft state makes it"),
+    PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
+    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end" OPERATIONS,
+    SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
+    BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor without its state ends the run" STATE_ON_DISK,
     UnboundedStorage "disks and memory have no bound" STATE_ON_DISK,
     HoldersKeepRights "lock holders and producers keep their rights" ACCESS,
@@ -146,13 +152,15 @@ impl Exemption {
         let is_prepared = |kind: FaultKind| {
             kind.is_procedure() || kind == WrongFounder || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
+        let wipes_founder = has(|kind| matches!(kind, FounderEmptied | FounderDamaged));
+        let is_turmoil = scenario.world == WorldKind::Turmoil;
         let has_records = shape.beat_interval > 0;
         let all = [
             (Exemption::SteadyClocks, shape.lease_reads),
             (Exemption::WrongWallClock, has(|kind| kind == WallClock)),
             (Exemption::OldFeatureLevel, shape.upgrade_at > 0),
-            (Exemption::LostNodesStayAway, has(|kind| matches!(kind, Recovery | Restore))),
-            (Exemption::FounderWipedInCalm, has(|kind| matches!(kind, FounderEmptied | FounderDamaged))),
+            (Exemption::LostNodesStayAway, has(|kind| matches!(kind, Recovery | Restore)) && is_turmoil),
+            (Exemption::FounderWipedInCalm, wipes_founder && !shape.has_founding_record),
             (Exemption::PreparedOperation, has(is_prepared) && shape.trial != Some(Trial::Graceful)),
             (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
             (Exemption::UnboundedStorage, true),

@@ -149,6 +149,13 @@ impl Leases {
         Renewed::Nothing
     }
 
+    /// Ends all sessions, as a recovery does, and returns them.
+    pub fn continues_alone(&mut self) -> Vec<LogIndex> {
+        let open = core::mem::take(&mut self.open);
+        *self = Leases { time: self.time, ..Leases::default() };
+        open.into_keys().collect()
+    }
+
     /// Records that a state machine has learned of the end of a session.
     pub fn record_end(&mut self, end: SessionEnd) {
         self.learned.insert(end);

@@ -16,6 +16,28 @@ pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdic
     linearizable_calls(history.operations().iter().filter_map(|operation| as_call(app, operation)))
 }
 
+/// Checks both branches of a history that has lost writes at this time, in nanoseconds.
+///
+/// The first ends with the loss. The second has the commands that `survives` accepts, and the queries after the loss.
+pub(super) fn linearizable_around<A: Application>(
+    app: &A,
+    history: &History,
+    loss: u64,
+    survives: impl Fn(&Operation) -> bool,
+) -> Result<Verdict, Undecided> {
+    let before =
+        history.operations().iter().filter(|operation| operation.called < loss).filter_map(|operation| {
+            if operation.returned.is_some_and(|returned| returned < loss) {
+                as_call(app, operation)
+            } else {
+                Some((operation.called..u64::MAX, app.register(&operation.call, None)?))
+            }
+        });
+    let after =
+        history.operations().iter().filter(|operation| operation.called >= loss || survives(operation));
+    Ok(linearizable_calls(before)?.and(linearizable_calls(after.filter_map(|it| as_call(app, it)))?))
+}
+
 /// Returns the call of an operation, with its times. There is none for a failed operation.
 fn as_call<A: Application>(app: &A, operation: &Operation) -> Option<(Range<u64>, RegisterCall)> {
     let (answer, returned) = match &operation.outcome {

@@ -20,6 +20,8 @@ const BEATS_MAX: u64 = 25;
 #[derive(Clone, Default)]
 pub struct Links {
     nodes: BTreeMap<u64, NodeLinks>,
+    /// Whether a survivor looks for lost nodes, to which it names only its lineage.
+    pub(super) has_lost_nodes: bool,
 }
 
 #[derive(Clone, Default)]
@@ -92,7 +94,9 @@ impl Links {
     pub fn output(&mut self, node: u64, output: &Output) -> Verdict {
         let known = self.nodes.entry(node).or_default();
         match output {
-            Output::Send { to: Peer::Address(name), message: Message::Formation(_) } => {
+            Output::Send { to: Peer::Address(name), message }
+                if matches!(message, Message::Formation(_)) || self.has_lost_nodes =>
+            {
                 known.ungreeted.remove(name);
             }
             Output::Send { message: Message::Records(io::Message::Fetch(_)), .. } => known.beats = 0,

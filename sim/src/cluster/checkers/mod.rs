@@ -80,6 +80,7 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::{Delta, Metadata};
 use rivven_cluster::partition::replicas::Replicas;
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::raft::{Content, Entry, Indexes, Membership, Role, Snapshot, SoftState};
 use rivven_cluster::session::command_in;
 use rivven_cluster::state_machine::StateMachine;
@@ -142,6 +143,7 @@ use self::disruption::Disruption;
 use self::forwards::Forwards;
 use self::groups::Groups;
 use self::health::Health;
+use self::linearizability::linearizable_around;
 use self::links::Links;
 use self::machines::Machines;
 use self::procedures::Procedures;
@@ -180,8 +182,12 @@ pub struct Checkers {
     /// `None` without the coordination workload, and after events that its rules do not cover.
     coordination: Option<Coordination>,
     after_loss: AfterLoss,
+    /// Time of a recovery or a restore.
+    lost_at: Option<Duration>,
+    /// The IDs that joining nodes were given.
+    enrolled: BTreeSet<NodeId>,
     groups: Groups,
-    /// `None` once a clock has jumped or drifted, and after a recovery.
+    /// `None` once a clock has jumped or drifted.
     cluster_time: Option<ClusterTime>,
     read_indexes: ReadIndexes,
     read_leases: ReadLeases,
@@ -228,6 +234,8 @@ pub struct Checkers {
     unrepaired: Option<String>,
     /// Nodes whose disks were emptied at least once.
     forgetful: BTreeSet<u64>,
+    /// The value of `last` when that last happened.
+    last_at_wipe: LogIndex,
     /// Nodes whose stores were set aside and that have made nothing durable since.
     begins_again: BTreeSet<u64>,
     /// Nodes that run on an empty store because their damaged one was set aside.
@@ -443,6 +451,7 @@ impl Checkers {
     pub fn disk_emptied(&mut self, node: u64) {
         self.databases.may_lack_state(node);
         self.forgetful.insert(node);
+        self.last_at_wipe = self.last;
         self.set_aside.remove(&node);
         if !self.clusters.is_elsewhere(node) {
             self.suspects.remove(&node);
@@ -451,6 +460,16 @@ impl Checkers {
         self.promises.emptied(node);
         self.stored.emptied(node);
         self.records.emptied(node);
+    }
+
+    /// Checks whether the disk of `node` was ever emptied.
+    pub fn was_emptied(&self, node: u64) -> bool {
+        self.forgetful.contains(&node)
+    }
+
+    /// Checks whether an entry was committed that no log had when the last disk was emptied.
+    pub fn has_committed_since_wipe(&self) -> bool {
+        self.commit > self.last_at_wipe
     }
 
     /// Checks whether the command that makes state machines fail has stood at an index.
@@ -544,7 +563,6 @@ impl Checkers {
             self.databases.forget_after(snapshot.at.index);
         }
         self.exempt(Exemption::LostWrites);
-        self.exempt(Exemption::AfterRecovery);
         self.count(Rule::Survivor);
         self.health.members_changed = self.now;
         self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
@@ -561,17 +579,31 @@ impl Checkers {
         self.copies.continues_alone();
         self.access.continues_alone(&held.durable);
         self.survivor.continues_alone(node, &held.holdings);
-        // The checker does not know what is left of the keys.
-        self.coordination = None;
+        if let Some(coordination) = &mut self.coordination {
+            coordination.continues_alone(
+                &held.durable,
+                self.last,
+                durable.continues_at().unwrap_or_default(),
+            );
+        }
+        self.lost_at = Some(self.now);
+        self.links.has_lost_nodes = true;
         self.after_loss.continues_above(self.last);
         self.groups.continues_alone();
-        self.cluster_time = Default::default();
+        self.cluster_time = self.cluster_time.take().map(|_| ClusterTime::default());
         self.read_indexes = Default::default();
         self.readiness = Default::default();
         self.commit = Default::default();
         self.latest_leader = Default::default();
         self.logs = LogMatching::default();
         self.elections = ElectionSafety::default();
+    }
+
+    /// Checks the ID that a joining node is given.
+    pub fn enrolls(&mut self, node: NodeId) {
+        let is_new = self.enrolled.insert(node) && !self.promises.is_member(node.value());
+        let what = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
+        self.judge(Rule::Survivor, if is_new { Ok(()) } else { what() });
     }
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
@@ -841,6 +873,9 @@ impl Checkers {
                 let what = format!("node {node} stops as if it had been removed");
                 self.broken(Rule::Invariant, what);
             }
+            Event::Halted { reason: Halt::Superseded(stop) } => {
+                self.broken(Rule::OneCluster, format!("node {node} of the latest generation stops: {stop}"));
+            }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
             Event::Halted { .. }
                 if self.latest_leader.1 == node && self.service.leader_halts(node, self.now) =>
@@ -857,7 +892,6 @@ impl Checkers {
             }
             Event::Diverged(difference) => match &mut self.has_reported_divergence {
                 Some(has_reported) => *has_reported = true,
-                None if self.suspects.contains(&node) => {}
                 None => self.difference = Some(format!("node {node} reports: {difference}")),
             },
             Event::QueryPanicked { reason } if reason == ledger::DEFECT => {}
@@ -869,7 +903,7 @@ impl Checkers {
                 let verdict = self.databases.lacks_state(node, *gap);
                 self.note(verdict);
             }
-            Event::RecordsRepaired { .. } => self.has_repaired(node),
+            Event::RecordsRepaired { .. } | Event::SnapshotRepaired { .. } => self.has_repaired(node),
             _ => {}
         }
     }
@@ -877,7 +911,7 @@ impl Checkers {
     fn has_repaired(&mut self, node: u64) {
         self.count(Rule::Repair);
         if !self.suspects(node) && !self.decayed.contains(&node) {
-            self.broken(Rule::Repair, format!("node {node} replaces records on a sound disk"));
+            self.broken(Rule::Repair, format!("node {node} replaces data on a sound disk"));
         }
     }
 
@@ -1245,10 +1279,13 @@ impl Checkers {
         }
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
         self.note(self.groups.judge_revocations(changes, &self.records));
-        if !is_sampled || self.commands.has_gone_on_alone() {
+        if !is_sampled {
             return Ok(());
         }
-        let verdict = linearizable(app, history)?;
+        let verdict = match self.lost_at.map(|at| saturating_u64(at.as_nanos())) {
+            None => linearizable(app, history)?,
+            Some(loss) => linearizable_around(app, history, loss, |it| self.commands.has_executed(it))?,
+        };
         self.count_all(Rule::Linearizability, done);
         self.note(verdict);
         Ok(())

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::transactions::{is_answer_of_first_release, is_too_early};
 use super::{Rule, Verdict, broken};
-use crate::cluster::workload::app::{Application, Executed, Ticket};
+use crate::cluster::workload::app::{Application, Call, Executed, Ticket};
+use crate::cluster::workload::history::Operation;
 use crate::kit::report::brief;
 
 /// Remembers the commands that were applied.
@@ -82,6 +83,11 @@ impl StateMachineSafety {
     /// Checks whether the command at an index may have been lost after its client received the answer.
     pub fn may_be_lost(&self, index: LogIndex) -> bool {
         self.lost.is_some_and(|(shared, last)| shared < index && index <= last)
+    }
+
+    /// Checks whether an operation is a command that was executed, and not lost since.
+    pub fn has_executed(&self, operation: &Operation) -> bool {
+        matches!(&operation.call, Call::Command(command) if self.place_of(&operation.ticket.wrap(command)).is_some())
     }
 
     /// Checks whether the cluster has continued with one node.

@@ -149,6 +149,9 @@ impl<'a> Plan<'a> {
         self.need_one_founder();
         self.need_all_nodes();
         let begins = self.stream.between(ALL_ARE_THERE + 2000, 25_000);
+        if world == WorldKind::Pure && !begins.is_multiple_of(3) {
+            return self.founder_with_record(fault);
+        }
         let ends = begins + FOUNDING;
         self.need_calm(begins - 1000, ends + FOUNDING);
         // A node that restarts with another version is absent for a moment, too.
@@ -156,6 +159,21 @@ impl<'a> Plan<'a> {
         self.shape.downgrade_at = 0;
         if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
             self.stall_founder(begins);
+        }
+        self.add(begins, ends, fault);
+    }
+
+    /// Takes the disk of a founder with a founding record at any time. Often no member can reach it then.
+    fn founder_with_record(&mut self, fault: Fault) {
+        self.shape.has_founding_record = true;
+        let (begins, ends) = (self.stream.between(1, 25_000), self.shape.faults_until - 1);
+        let silent_until = begins + self.stream.between(500, 4000);
+        match self.stream.below(3) {
+            0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),
+            1 => {
+                (2..=self.shape.nodes).for_each(|node| self.add(begins, silent_until, Fault::Pause { node }))
+            }
+            _ => {}
         }
         self.add(begins, ends, fault);
     }

@@ -132,6 +132,8 @@ marks! {
     RecordsRepaired "a node repaired records from another replica",
     ScrubFoundDamage "a scrub found damaged records",
     SegmentReplaced "a gap replaced a damaged segment",
+    SnapshotRepaired "a node saved its damaged snapshot again",
+    Superseded "a lost node returned, and stopped for a later generation",
     OnlyDeletions "a node started on a full disk",
     InputsBatched "a node got several inputs before it was drained",
     LinkQueued "a message waited for the bandwidth of its link",
@@ -201,6 +203,8 @@ impl Mark {
                     | Mark::RecordsRepaired
                     | Mark::ScrubFoundDamage
                     | Mark::SegmentReplaced
+                    | Mark::SnapshotRepaired
+                    | Mark::Superseded
                     | Mark::OnlyDeletions
                     | Mark::InputsBatched
                     | Mark::LinkQueued

@@ -172,6 +172,9 @@ pub struct Shape {
     /// Whether an application shuts its client down: that of its own node in the turmoil world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_embedder: bool,
+    /// Whether the only founder has a founding record, without which no node bootstraps. Only in the pure world.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_founding_record: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retained_bytes: u64,

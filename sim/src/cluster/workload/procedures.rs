@@ -60,6 +60,26 @@ pub(super) async fn follow(actor: Actor, procedures: Vec<Window>) {
     operator.actor.awaits(None);
 }
 
+/// Begins and cancels joins before and after a loss of data, so that the lost log has assigned IDs.
+pub(super) async fn enroll_around(actor: Actor, loss: Window) {
+    let hosts = to_usize(actor.shape().nodes);
+    let operator = Operator { client: actor.open(Caller::Operator), actor, hosts };
+    let Operator { actor, client, .. } = &operator;
+    actor.wait_until(loss.begins.saturating_sub(2000)).await;
+    // A token must not take the ID of a host that has not joined yet.
+    if !client.members().await.is_ok_and(|members| members.members.len() == hosts) {
+        return;
+    }
+    while !actor.is_over() {
+        if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
+            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 2, BRIEF_LIFETIME).await
+        {
+            actor.demand(client.cancel_join(welcome.node)).await;
+        }
+        actor.pause(300, 1500).await;
+    }
+}
+
 fn address_of(host: u64) -> PeerName {
     Names::default().own(host).name()
 }
@@ -202,11 +222,13 @@ impl Operator {
                 self.actor.demand(self.client.sign_pending_joins(authority(0))).await;
             }
         };
-        tokio::select! {
+        let welcome = tokio::select! {
             biased;
-            joined = self.actor.join(config) => joined,
+            joined = self.actor.join(config) => joined?,
             () = signs => unreachable!("it never ends"),
-        }
+        };
+        self.actor.report(WorkloadEvent::Enrolled(welcome.node));
+        Ok(welcome)
     }
 
     /// Joining, Join tokens. Starts a new node on an empty host.

@@ -46,6 +46,8 @@ impl Programs {
         if !planned.is_empty() {
             all.push(Box::pin(procedures::follow(actor(), planned)));
         }
+        // Successors have IDs that an operator has chosen, which does not go together with tokens.
+        let uses_tokens = shape.successors == 0 && shape.upgrade_at == 0 && scenario.world == WorldKind::Pure;
         for window in scenario.faults.iter().cloned() {
             if window.fault.kind().is_request() {
                 all.push(Box::pin(operator::request(actor(), window)));
@@ -53,6 +55,8 @@ impl Programs {
                 all.push(Box::pin(coordination::garble_state(actor(), window)));
             } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
                 all.push(Box::pin(coordination::probe_results(actor(), window)));
+            } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
+                all.push(Box::pin(procedures::enroll_around(actor(), window)));
             } else if window.fault == Fault::Poison && app.coordinates() {
                 all.push(Box::pin(coordination::send_poison(actor(), window)));
             }

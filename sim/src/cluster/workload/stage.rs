@@ -93,6 +93,8 @@ pub(crate) enum WorkloadEvent {
     Reached(Mark),
     /// An operator wants these nodes to be removed.
     Removes(Vec<u64>),
+    /// A joining node was given this ID.
+    Enrolled(NodeId),
     BackupBegins,
     /// The file of the backup has reached this length.
     BackupGrows(usize),
@@ -140,6 +142,7 @@ impl WorkloadEvent {
             }
             WorkloadEvent::Reached(mark) => marks.note(mark),
             WorkloadEvent::Removes(nodes) => checkers.wants_removed(&nodes),
+            WorkloadEvent::Enrolled(node) => checkers.enrolls(node),
             WorkloadEvent::BackupBegins => checkers.backup_begins(),
             WorkloadEvent::BackupGrows(bytes) => checkers.backup_bytes = bytes,
             WorkloadEvent::BackedUp(..) => {}

@@ -359,6 +359,24 @@ impl NodeDisk {
         }
     }
 
+    /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
+    pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
+        self.stored().is_some_and(|disk| disk.damage_snapshot(pick))
+    }
+
+    /// Records that the node has reported the repair. From now on, no start may find that damage.
+    pub(super) fn has_repaired_snapshot(&mut self) {
+        if let Some(disk) = self.stored() {
+            disk.forget_damage_of_snapshot();
+        }
+    }
+
+    /// Checks whether the file of a snapshot is still damaged.
+    pub(super) fn has_damaged_snapshot(&self) -> bool {
+        let LogDisk::Stored(disk) = &self.log else { return false };
+        disk.listing().snapshot.as_ref().zip(disk.folder()).is_some_and(|(it, folder)| it.is_in(folder))
+    }
+
     /// Checks whether a gap has replaced a segment with a hole.
     pub(super) fn has_replaced_a_hole(&mut self) -> bool {
         let Some((folder, listing)) = self.stored().and_then(|disk| Some((disk.folder()?, disk.listing())))

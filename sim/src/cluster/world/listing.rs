@@ -9,6 +9,7 @@ use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, What};
 use rivven_cluster::partition::replica::io::Batch;
 
+use super::decay::DamagedSnapshot;
 use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
 
 #[derive(Default)]
@@ -25,6 +26,8 @@ pub(super) struct Listing {
     is_damaged: bool,
     /// Segment and offset of damage outside of payloads.
     pub(super) holes: Vec<(String, usize)>,
+    /// The last damage to a snapshot, until the node reports its repair.
+    pub(super) snapshot: Option<DamagedSnapshot>,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.

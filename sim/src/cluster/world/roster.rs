@@ -6,6 +6,7 @@
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rivven_cluster::formation::Founding;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Config, Limits};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
@@ -35,14 +36,16 @@ pub(super) struct Roster {
     stopped: BTreeSet<u64>,
     /// Nodes that never start again.
     retired: BTreeSet<u64>,
+    /// Hosts of lost nodes that run again, beside the cluster that has gone on without them.
+    returned: BTreeSet<u64>,
 }
 
 impl Roster {
     pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
         let (shape, latest) = (scenario.shape.clone(), app.releases());
         let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
-        let (stopped, (joined, upgraded, retired)) = ([shape.nodes + 1].into(), Default::default());
-        Roster { shape, upgrades, latest, joined, upgraded, stopped, retired }
+        let (stopped, (joined, upgraded, retired, returned)) = ([shape.nodes + 1].into(), Default::default());
+        Roster { shape, upgrades, latest, joined, upgraded, stopped, retired, returned }
     }
 
     pub(super) fn spare(&self) -> u64 {
@@ -61,7 +64,16 @@ impl Roster {
 
     /// Checks that the supervisor of a host starts its node.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
-        !self.stopped.contains(&host) && !self.retired.contains(&self.id(host))
+        !self.stopped.contains(&host) && (!self.retired.contains(&self.id(host)) || self.has_returned(host))
+    }
+
+    /// Lets a lost node start again, until it is retired a second time.
+    pub(super) fn bring_back(&mut self, host: u64) {
+        self.returned.insert(host);
+    }
+
+    pub(super) fn has_returned(&self, host: u64) -> bool {
+        self.returned.contains(&host)
     }
 
     pub(super) fn stop(&mut self, host: u64) {
@@ -75,6 +87,7 @@ impl Roster {
     /// Records that the node of a host is out for good: it was removed or lost, or it refuses to start on its disk.
     pub(super) fn retire(&mut self, host: u64) {
         self.retired.insert(self.id(host));
+        self.returned.remove(&host);
     }
 
     pub(super) fn upgrade(&mut self, host: u64) {
@@ -108,6 +121,15 @@ impl Roster {
     /// Checks whether a host has run a later release of the application before.
     pub(super) fn went_back(&self, host: u64, at: u64) -> bool {
         !self.upgraded.contains(&host) && self.upgrades.went_back(host, at)
+    }
+
+    /// Returns when the node of a host may found a cluster.
+    pub(super) fn founding(&self, host: u64) -> Founding {
+        match host {
+            _ if !self.shape.has_founding_record => Founding::Unrestricted,
+            1 => Founding::ByRecord,
+            _ => Founding::Never,
+        }
     }
 
     /// Returns the configuration of a process with this feature level.

@@ -191,7 +191,7 @@ fn node_with_stalled_disk_sends_nothing_and_drops_messages() {
     let mut node = crate::node::tests::start(durable, now);
     let Some(Output::Write(batch)) = node.poll() else { panic!("the boot number is written first") };
     let heartbeat = || {
-        let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
+        let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
         let message = RaftMessage { to: NodeId::new(1).unwrap(), term: Term::new(1), body };
         Input::Message { from: NodeId::new(2).unwrap(), message: Message::Raft(message) }
     };

@@ -2,7 +2,7 @@
 //!
 //! A leader promotes a new learner that is configured to vote as soon as it has caught up, unless the learner replaces a
 //! voter: see [`enrolling`]. It also replaces a voter
-//! that was silent for `replace_after` by a standby, which is a learner that is not configured to vote. The leader
+//! that was silent or suspended for `replace_after` by a standby, which is a learner that is not configured to vote. The leader
 //! checks both conditions periodically, from the applied log and from the messages that it receives. So nothing is
 //! lost when a leader fails.
 //!
@@ -58,6 +58,8 @@ pub(in crate::node) struct MemberTracker {
     heard: BTreeMap<NodeId, Instant>,
     /// Time since which each member has been active without a break, in this leadership.
     active_since: BTreeMap<NodeId, Instant>,
+    /// Time since which this leader knows each member that is suspended.
+    suspended_since: BTreeMap<NodeId, Instant>,
     /// Current catch-up round of each learner: the index to reach, and the start of the round.
     rounds: BTreeMap<NodeId, (LogIndex, Instant)>,
     /// Learners whose last round was fast enough.
@@ -155,9 +157,15 @@ impl MemberTracker {
             let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
             is_silent && **node != cx.config.id
         };
-        let dead = membership.voters().iter().find(silent).filter(|_| !patience.is_zero())?;
+        let stays_away = |(node, since): &(&NodeId, &Instant)| {
+            cx.now.saturating_since(**since) >= patience && is_listed_as(cx, **node, true)
+        };
+        let suspended = || self.suspended_since.iter().find(stays_away).map(|(node, _)| node);
+        let dead =
+            membership.voters().iter().find(silent).or_else(suspended).filter(|_| !patience.is_zero())?;
         let standby = self.ready_learner(cx, false)?;
-        let step = if has_last_copy(cx, *dead) { Step::Demote(*dead) } else { Step::Remove(*dead) };
+        let stays = membership.is_voter(*dead) && has_last_copy(cx, *dead);
+        let step = if stays { Step::Demote(*dead) } else { Step::Remove(*dead) };
         let change = Change::Steps(vec![Step::Promote(standby), step]);
         self.preserves_quorum(cx, &change).then_some(change)
     }
@@ -186,6 +194,14 @@ impl MemberTracker {
         if is_revoked(cx, node) {
             let why =
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
+            return cx.refuse_request(id, Rejection::Denied(why));
+        }
+        if let Some(last) =
+            cx.cluster_state.loss().and_then(|loss| loss.last_assigned).filter(|_| cx.may_be_lost(node))
+        {
+            let why = format!(
+                "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last}"
+            );
             return cx.refuse_request(id, Rejection::Denied(why));
         }
         let change = Change::one(Step::AddLearner(node));
@@ -415,6 +431,11 @@ impl MemberTracker {
     /// Returns the change that retires a silent member, and passes its vote to its successor.
     fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
+        if self.suspended_since.contains_key(&former) {
+            // It has no data left, and a joining node has taken its place.
+            let change = Change::one(Step::Remove(former));
+            return self.preserves_quorum(cx, &change).then_some(change);
+        }
         if former == cx.config.id || cx.now < *self.heard.get(&former)? + silence() {
             return None;
         }
@@ -473,6 +494,8 @@ impl Part for MemberTracker {
             let members: BTreeSet<NodeId> = raft.membership().members().collect();
             self.heard.retain(|node, _| members.contains(node));
             self.active_since.retain(|node, _| members.contains(node));
+            let since = |node: &NodeId| (*node, self.suspended_since.get(node).copied().unwrap_or(cx.now));
+            self.suspended_since = raft.membership().suspended().keys().map(since).collect();
             let learners = raft.membership().learners();
             self.rounds.retain(|node, _| learners.contains(node));
             self.caught_up.retain(|node| learners.contains(node));

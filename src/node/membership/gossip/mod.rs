@@ -25,6 +25,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::description::Description;
+use crate::cluster_state::lineage::Origin;
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
@@ -73,7 +74,9 @@ impl GossipState {
         let Some(gossip) = &cx.config.gossip else { return };
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.plan(cx.config.id, cx.boot, description.encode());
-        let config = swim::Config { address, ..config };
+        // The seeds of a restored node may be those of a cluster that still runs, and that has a member with its ID.
+        let seeds = if is_restored(cx) { Vec::new() } else { config.seeds };
+        let config = swim::Config { address, seeds, ..config };
         let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
         self.due = swim.deadline();
@@ -99,7 +102,7 @@ impl GossipState {
         let Some(swim) = cx.swim.as_deref() else { return };
         let address = swim.record().address;
         let is_live = swim.member(node).is_some_and(|member| member.state.is_live());
-        if !is_live && !self.is_leaving {
+        if !is_live && !self.is_leaving && !cx.was_removed(node) {
             cx.send_to(node, PeerMessage::Meet { address });
         }
     }
@@ -141,6 +144,12 @@ impl Part for GossipState {
         self.own_address.stop();
         self.handle(cx, swim::Input::Leave);
     }
+}
+
+/// Returns whether this node was restored from a backup.
+fn is_restored(cx: &Context) -> bool {
+    cx.cluster_state.descent().is_some_and(|descent| descent.origin == Origin::Restore)
+        && cx.cluster_state.loss().is_some_and(|loss| loss.survivor == cx.config.id)
 }
 
 /// Returns whether the members know that this node leaves, or none is left.

@@ -15,7 +15,7 @@
 //!    member that the cluster has ever had. Any other node that keeps acting as a leader leads another cluster. A
 //!    deposed leader briefly looks the same, so the *trial* lasts a few election timeouts, by which time a deposed
 //!    leader would have noticed the loss of its quorum. Writes are rejected as busy meanwhile: they could either not
-//!    commit, or would commit in the wrong cluster.
+//!    commit, or would commit in the wrong cluster. Clusters with different [lineages](super::lineage) need no trial.
 //!
 //! # Resolution
 //!
@@ -112,6 +112,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::ReadIndex(_)
         | PeerMessage::ReadIndexAt { .. }
         | PeerMessage::Probe(_)
+        | PeerMessage::Superseded(_)
         | PeerMessage::ProbeAnswer { .. } => true,
         PeerMessage::Formation(_)
         | PeerMessage::Announce { .. }
@@ -121,6 +122,8 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Forwarded { .. }
         | PeerMessage::Introduction(_)
         | PeerMessage::Behind
+        | PeerMessage::Greeting(_)
+        | PeerMessage::Stamp(_)
         | PeerMessage::OlderCluster { .. }
         | PeerMessage::ClusterAge { .. }
         | PeerMessage::Unknown => false,
@@ -246,6 +249,19 @@ impl OtherClusters {
             trial.ends_at = cx.now + MEMORY / 2;
             self.note_stranger(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
+        }
+    }
+
+    /// Handles that `from`, whose cluster has another ID and the same founders, counts this node as a member.
+    ///
+    /// That cluster is the older one if this one has never known the sender.
+    pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
+        let Some(raft) = cx.raft.as_ref().filter(|raft| !raft.membership().has_known(from)) else { return };
+        if raft.has_committed_in_its_term() {
+            self.note_stranger(cx, from, ForeignNode::Older);
+            announce_verdict(cx, from);
+        } else {
+            report_to_leader(cx, from);
         }
     }
 

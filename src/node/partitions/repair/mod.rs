@@ -37,7 +37,7 @@ use crate::node::parts::Part;
 use crate::node::protocol::Reader;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{RepairMessage, RepairRequest};
-use crate::node::{Config, Event, Integrity, Output};
+use crate::node::{Event, Integrity, Output};
 use crate::partition::log::{Logs, Read};
 use crate::partition::records;
 use crate::partition::replica::Replica;
@@ -106,8 +106,8 @@ enum Running {
 
 impl Repair {
     /// Starts the scrub: at once if the store has found damage while it was opened.
-    pub(in crate::node) fn start(config: &Config, logs: &Logs<()>, now: Instant) -> Repair {
-        let mut scrub = config.partitioning.as_ref().map(|_| Scrub::start(now)).unwrap_or_default();
+    pub(in crate::node) fn start(logs: &Logs<()>, now: Instant) -> Repair {
+        let mut scrub = Scrub::start(now);
         if logs.damage().is_some() {
             scrub.hurry(now);
         }

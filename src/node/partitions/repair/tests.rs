@@ -5,7 +5,7 @@ use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, NodeEpoch};
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{Caller, Input, Limits, Partitioning, Rejection, Reply, Request};
+use crate::node::{Caller, Config, Input, Limits, Partitioning, Rejection, Reply, Request};
 use crate::node::{Message, compat};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};

@@ -136,6 +136,8 @@ impl Rank {
             PeerMessage::Raft(_)
             | PeerMessage::Formation(_)
             | PeerMessage::Announce { .. }
+            | PeerMessage::Greeting(_)
+            | PeerMessage::Stamp(_)
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwards { .. } => Rank::Removed,
             PeerMessage::Notice { .. }
@@ -156,6 +158,7 @@ impl Rank {
             | PeerMessage::Unknown => Rank::Client,
             PeerMessage::ReadIndex(_)
             | PeerMessage::Probe(_)
+            | PeerMessage::Superseded(_)
             | PeerMessage::Beat(_)
             | PeerMessage::Alterations(_)
             | PeerMessage::Snapshot(SnapshotMessage::Received { .. })

@@ -14,8 +14,10 @@ use crate::base::id::{
     BootId, LogIndex, NodeEpoch, Offset, PartitionEpoch, PartitionId, Term, Token, TopicId,
 };
 use crate::cluster_state::enrollment::JoiningNode;
+use crate::cluster_state::lineage::Origin;
 use crate::cluster_state::session::Ticket;
 use crate::node::backup::data::ExportRequest;
+use crate::node::protocol::message::Greeting;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{Introduction, Probe, RepairRequest};
 use crate::node::protocol::request::Submitted;
@@ -322,6 +324,8 @@ fn every_message_against_every_node() {
     let window_probe = WindowProbe { session: NodeEpoch::default(), number: 1 };
     let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
+    let (lineage, address) = ("1.0.0".parse().unwrap(), name(77));
+    let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_answer: true, knows_recipient: false };
     let messages = kinds! { PeerMessage, core::convert::identity;
         PeerMessage::Formation(_) => PeerMessage::Formation(greeting), ALWAYS;
         PeerMessage::Raft(_) => PeerMessage::Raft(vote), UNLESS_REVOKED;
@@ -354,7 +358,11 @@ fn every_message_against_every_node() {
         PeerMessage::Fitness(_) => PeerMessage::Fitness(Default::default()), UNLESS_REMOVED;
         PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
+        PeerMessage::Superseded(_) => PeerMessage::Superseded(foreign.lineage), OF_MEMBERS;
+        PeerMessage::Stamp(_) => PeerMessage::Stamp(foreign.lineage), ALWAYS;
         PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;
+        // This comes last, because its senders are foreign afterwards.
+        PeerMessage::Greeting(_) => PeerMessage::Greeting(Box::new(foreign.clone())), ALWAYS;
     };
     for (kind, message, expected) in messages {
         let is_taken = [STRANGER, MEMBER, REMOVED, STRANGER + 1].map(|from| {

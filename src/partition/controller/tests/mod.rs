@@ -13,6 +13,7 @@ use crate::partition::retention::Retention;
 mod attacks;
 mod nodes;
 mod plans;
+mod redundancy;
 
 const TICK: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);

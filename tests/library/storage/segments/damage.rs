@@ -283,6 +283,47 @@ fn scrub_writes_a_flipped_bit_back() {
 }
 
 #[test]
+fn damaged_header_of_a_segment_or_a_write_costs_no_record_and_is_written_back() {
+    let folder = long_log(COUNT);
+    let path = folder.path().join("log-0000000000000002");
+    let sound = fs::read(&path).unwrap();
+    // The first write follows the segment's header of 4096 bytes.
+    for at in (0..40).chain(4096..4112).step_by(3) {
+        let mut bytes = sound.clone();
+        bytes[at] ^= 0x11;
+        fs::write(&path, bytes).unwrap();
+        let (mut store, _) = resume(folder.path()).unwrap();
+        assert_eq!((scrub(&mut store), lost(&mut store)), (0, Vec::new()), "byte {at}");
+        assert!(fs::read(&path).unwrap() == sound, "byte {at}");
+    }
+}
+
+#[test]
+fn scrub_reports_a_damaged_snapshot_until_it_is_saved_again() {
+    let folder = long_log(30);
+    let snapshot = open(folder.path()).recover().unwrap().snapshot.unwrap();
+    let (mut store, _) = resume(folder.path()).unwrap();
+    let finds_damage = |store: &mut SegmentStorage<SystemFolder>| {
+        let mut is_damaged = false;
+        loop {
+            let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) else { panic!("declined") };
+            is_damaged |= found.is_snapshot_damaged;
+            if found.ends_pass {
+                return is_damaged;
+            }
+        }
+    };
+    assert!(!finds_damage(&mut store));
+    let path = folder.path().join("snapshot-0000000000000030-0000000000000002");
+    let mut bytes = fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&path, bytes).unwrap();
+    assert!(finds_damage(&mut store));
+    store.save(&snapshot).unwrap();
+    assert!(!finds_damage(&mut store));
+}
+
+#[test]
 fn segment_that_is_destroyed_under_a_running_store_is_replaced_by_a_gap() {
     let folder = long_log(30);
     let sound = open(folder.path()).recover().unwrap();
@@ -292,6 +333,8 @@ fn segment_that_is_destroyed_under_a_running_store_is_replaced_by_a_gap() {
     assert!(scrub(&mut store) > 0);
     scrub(&mut store);
     while store.tidy().unwrap() {}
+    fs::write(folder.path().join("log-0000000000000003.gap"), "the scrub replaces this, too").unwrap();
+    scrub(&mut store);
     drop(store);
     let gap = fs::read(folder.path().join("log-0000000000000003.gap")).unwrap();
     assert!(!path.exists());

@@ -204,8 +204,14 @@ fn damage_to_the_last_batch_is_found_once_the_disk_was_idle_or_the_store_was_clo
             damaged[place] ^= 1;
             std::fs::write(&file, damaged).expect("a sound disk");
             let claimed = SystemFolder::claim(folder.path()).expect("it is free");
-            let opened = SegmentStorage::open_sized(claimed, &owner(1), 1, SEGMENT_BYTES).map(drop);
-            assert!(matches!(opened, Err(StorageError::Damaged { .. })), "byte {place}: {opened:?}");
+            let opened = SegmentStorage::open_sized(claimed, &owner(1), 1, SEGMENT_BYTES);
+            match opened.and_then(|mut store| store.recover()) {
+                // The header of the write can be rebuilt.
+                Ok(found) => {
+                    assert_eq!((Some(found.hard_state), &found.entries), (log.hard_state, &log.entries))
+                }
+                Err(error) => assert!(matches!(error, StorageError::Damaged { .. }), "byte {place}: {error}"),
+            }
         }
         std::fs::write(&file, sound).expect("a sound disk");
         let durable = open(folder.path()).recover().expect("a sound store");

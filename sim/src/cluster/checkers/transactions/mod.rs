@@ -124,6 +124,11 @@ impl Transactions {
         self.model.session_ended(at, session);
     }
 
+    /// Keeps the keys, but expects no answer to the transactions so far.
+    pub fn forget_answers(&mut self) {
+        self.answers.clear();
+    }
+
     /// Returns the first transaction, with which the history of the store begins.
     pub fn first(&self) -> Option<Applied> {
         self.model.first

@@ -1,10 +1,11 @@
-//! The fault `decay`, in which records are damaged on several running nodes, and the scrub and the repair that undo it.
+//! The fault `decay`, in which records and snapshots are damaged on several running nodes, and the scrub and the repair that undo it.
 
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::{Offset, PartitionId, RequestId};
 use rivven_cluster::node::{Caller, Input, Request};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::primitives::to_usize;
 
 use super::event::Event;
 use super::{World, place};
@@ -31,6 +32,9 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
         let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
         let restarts = random.chance(1, 4);
+        if pick % 16 == 1 {
+            return self.damage_snapshot(node, id);
+        }
         if self.host(node).process.is_none() || !self.damage(node, pick) {
             return;
         }
@@ -43,6 +47,28 @@ impl<A: Application> World<A> {
                 self.host(node).disk.lose_checkpoint();
             }
             self.start_within(node, 50, 300);
+        }
+    }
+
+    /// Damages the snapshots of all nodes once the work is over, when no compaction replaces them any more.
+    pub(super) fn decay_at_rest(&mut self) {
+        let Some(window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay) else {
+            return;
+        };
+        let id = window.id;
+        for node in 1..=self.scenario.shape.nodes {
+            if !core::mem::replace(&mut self.host(node).has_decayed_at_rest, true) {
+                self.damage_snapshot(node, id);
+            }
+        }
+    }
+
+    /// Damages the snapshot of a running node, whatever has become of those of the others.
+    fn damage_snapshot(&mut self, node: u64, fault: u64) {
+        let pick = to_usize(self.choices.stream(Draw::Fault, fault).below(1 << 30));
+        if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(pick) {
+            self.effects.count(fault, FaultKind::Decay);
+            self.checkers.has_decayed(self.roster.id(node));
         }
     }
 
@@ -126,6 +152,11 @@ impl<A: Application> World<A> {
     pub(super) fn unrepaired(&self, present: &BTreeSet<u64>) -> Option<String> {
         let hosts =
             (1..).map(|host| self.roster.id(host)).zip(&self.hosts).filter(|(id, _)| present.contains(id));
+        if let Some((node, _)) = hosts.clone().find(|(_, host)| host.disk.has_damaged_snapshot()) {
+            return Some(format!(
+                "the snapshot of node {node} is still damaged, so it could not start again"
+            ));
+        }
         let listings: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.listing()?))).collect();
         let mut damaged =
             listings.iter().filter(|(id, own)| own.has_decayed() && !self.checkers.suspects(*id));

@@ -31,6 +31,10 @@ pub(super) struct Host<M> {
     pub(super) is_off: bool,
     /// Whether a fault has installed the program of another application.
     pub(super) is_impostor: bool,
+    /// Whether its node has reported that a later generation has stopped it.
+    pub(super) is_superseded: bool,
+    /// Whether its snapshot was damaged after the work.
+    pub(super) has_decayed_at_rest: bool,
     /// Whether the process is receiving a batch of inputs.
     pub(super) is_batching: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
@@ -75,6 +79,8 @@ impl<M: StateMachine> Host<M> {
             wall_ahead: 0,
             is_off: false,
             is_impostor: false,
+            is_superseded: false,
+            has_decayed_at_rest: false,
             is_batching: false,
             waiting: None,
             is_paused: false,
@@ -108,6 +114,8 @@ impl<M: StateMachine> Host<M> {
             wall_ahead: self.wall_ahead,
             is_off: self.is_off,
             is_impostor: self.is_impostor,
+            is_superseded: self.is_superseded,
+            has_decayed_at_rest: self.has_decayed_at_rest,
             is_batching: self.is_batching,
             waiting: self.waiting.clone(),
             is_paused: self.is_paused,

@@ -77,7 +77,15 @@ impl<A: Application> World<A> {
             is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
         let now = host.clock.local(now);
         let uses_node_machine = self.scenario.shape.uses_node_machine;
-        let start = Start { config, seed, durable, now, release, uses_node_machine };
+        let start = Start {
+            founding: self.roster.founding(installed),
+            config,
+            seed,
+            durable,
+            now,
+            release,
+            uses_node_machine,
+        };
         match Process::start(number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
@@ -92,20 +100,30 @@ impl<A: Application> World<A> {
                     self.checkers.found_database(&self.app, self.roster.id(node), found);
                 }
                 self.update_machines();
+                self.may_run(node);
                 self.has_started(node, peers);
             }
             // A snapshot from before the first rules shows only that the program cannot decode it.
             Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
-            Err(StartError::OtherRules(_)) if is_impostor => self.rejects_impostor(node),
-            Err(StartError::OtherRules(error)) => self.lacks_rules(node, &error),
-            Err(
-                error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_)),
-            ) if self.is_on_disk => {
+            Err(error) => self.fails_to_start(node, error),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only damage explains the others")]
+    fn fails_to_start(&mut self, node: u64, error: StartError) {
+        match error {
+            StartError::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
+            StartError::OtherRules(error) => self.lacks_rules(node, &error),
+            error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_))
+                if self.is_on_disk =>
+            {
                 self.cannot_open_database(node, &error.to_string());
             }
-            Err(StartError::Removed) => self.roster.retire(node),
-            Err(StartError::Outdated(_)) => self.outdated(node),
-            Err(error) => self.refuses_to_start(node, &error.to_string()),
+            StartError::Removed => self.roster.retire(node),
+            StartError::Superseded(_) if self.roster.has_returned(node) => self.roster.retire(node),
+            StartError::NoFoundingRecord if self.checkers.was_emptied(node) => self.roster.retire(node),
+            StartError::Outdated(_) => self.outdated(node),
+            error => self.refuses_to_start(node, &error.to_string()),
         }
     }
 
@@ -232,6 +250,7 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         match halt {
             Halt::Removed => self.roster.retire(node),
+            Halt::Superseded(_) => self.host(node).is_superseded = true,
             Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
             Halt::DatabaseFailed { reason } => self.database_has_failed(node, reason),

@@ -35,12 +35,14 @@ mod disks;
 mod event;
 mod flights;
 mod forge;
+mod founders;
 mod gossip;
 mod host;
 mod interface;
 mod judge;
 mod lifecycle;
 mod links;
+mod lost_nodes;
 mod machines;
 mod network;
 mod nodes;
@@ -221,6 +223,7 @@ impl<A: Application> World<A> {
             release: options.release,
             scenario,
         };
+        world.write_founding_record();
         world.set_the_stage();
         world
     }

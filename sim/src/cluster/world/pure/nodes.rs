@@ -18,6 +18,7 @@ use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::FaultKind;
 use crate::kit::trace::Record;
+use crate::reachable;
 
 impl<A: Application> World<A> {
     pub(super) fn host(&mut self, node: u64) -> &mut Host<A::Machine> {
@@ -176,6 +177,10 @@ impl<A: Application> World<A> {
             }
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
+            }
+            Output::Event(NodeEvent::SnapshotRepaired { .. }) => {
+                reachable!(self.marks, SnapshotRepaired);
+                self.host(node).disk.has_repaired_snapshot();
             }
             Output::Event(_) => {}
         }

@@ -20,8 +20,6 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 
-/// Interval at which an operator checks whether the cluster can tolerate the action, in nanoseconds.
-const INTERVAL: u64 = 150 * MILLISECOND;
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
 const LEAVING: u64 = 200 * MILLISECOND;
 /// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
@@ -103,6 +101,9 @@ impl<A: Application> World<A> {
                 self.roster.stop(self.roster.spare());
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
+            Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
+                self.judge_founder(*node, window)
+            }
             Fault::WrongFounder { node, .. } => self.correct_founder(*node, window),
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.are_two = false,
@@ -137,11 +138,7 @@ impl<A: Application> World<A> {
                 self.start_soon(*node);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                if self.can_spare(*node) {
-                    self.replace_disk(*node, &window);
-                } else {
-                    self.queue.push(self.now + INTERVAL, Event::Operation { place });
-                }
+                self.wipe_founder(place, *node, &window);
             }
             Fault::Decay => self.decay(place),
             Fault::WrongFounder { node, .. } => self.restart_wrong_founder(*node),
@@ -166,7 +163,7 @@ impl<A: Application> World<A> {
         self.members_of(node).is_some_and(|members| members.contains(node_id(node)))
     }
 
-    /// Stops a node for good. Nodes that join the survivor later have not arrived yet and are spared.
+    /// Stops a node that the cluster goes on without. Nodes that join the survivor later have not arrived yet and are spared.
     fn lose(&mut self, node: u64) {
         if self.scenario.shape.succeeds(node) {
             return;
@@ -193,6 +190,7 @@ impl<A: Application> World<A> {
         match read {
             Ok((held, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
+                self.bring_back(node, &held.durable);
                 self.checkers.continues_alone(node, &held, &durable);
                 self.start_soon(node);
             }
@@ -212,7 +210,7 @@ impl<A: Application> World<A> {
     }
 
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
-    fn replace_disk(&mut self, node: u64, window: &Window) {
+    pub(super) fn replace_disk(&mut self, node: u64, window: &Window) {
         self.end_process(node, Cut::Killed);
         if window.fault.kind() != FaultKind::FounderDamaged {
             self.host(node).disk.empty();

@@ -67,6 +67,8 @@ impl<A: Application> World<A> {
         let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
         let is_idle =
             is_idle && !nodes.any(|node| node.lacks_state() && present.contains(&node.status().node.value()));
+        let is_idle = self.have_lost_nodes_stopped() && is_idle;
+        self.decay_at_rest();
         self.checkers.awaits_repair(self.unrepaired(&present));
         self.phases.can_end(
             &self.scenario.shape,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rivven_cluster::access::Sender;
 use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
+use rivven_cluster::formation::Founding;
 use rivven_cluster::id::{PartitionId, RequestId};
 use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError};
 use rivven_cluster::primitives::to_usize;
@@ -71,6 +72,7 @@ pub(super) struct Process<M> {
 
 /// Arguments of the start of a node.
 pub(super) struct Start {
+    pub(super) founding: Founding,
     pub(super) config: Config,
     pub(super) seed: Seed,
     pub(super) durable: Durable,
@@ -84,7 +86,8 @@ impl<M: StateMachine> Process<M> {
     /// Starts a process.
     pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
         let is_offloaded = !machine.runs_inline();
-        let mut node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
+        let mut node =
+            Node::start_with(start.founding, start.config, start.seed, start.durable, machine, start.now)?;
         if is_offloaded {
             node.defer_calls();
         }

@@ -109,7 +109,9 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
-        let Some(process) = &mut self.host(node).process else {
+        // The operator has taken lost nodes out of the clients' reach.
+        let is_listed = !self.roster.has_returned(node);
+        let Some(process) = self.host(node).process.as_mut().filter(|_| is_listed) else {
             let delay = self.pause(client_key(attempt.client), 1, 100);
             let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
             return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });

@@ -14,7 +14,6 @@ use crate::cluster::workload::app::Application;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::names::Address;
-use crate::kit::faults::{Fault, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
@@ -73,13 +72,7 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the other version, on the same disk.
     pub(super) fn change_version(&mut self, node: u64) {
-        // A restart lets the younger of two clusters accept writes again.
-        let is_split =
-            |window: &Window| window.fault == Fault::SplitBrain { node } && self.effects.had(window.id);
-        if !self.scenario.faults.iter().any(is_split)
-            && self.roster.is_enabled(node)
-            && !self.host(node).is_off
-        {
+        if self.roster.is_enabled(node) && !self.host(node).is_off {
             self.end_process(node, Cut::Killed);
             self.start_within(node, 100, 500);
         }

@@ -20,6 +20,7 @@ use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
     ReplacedMember,
 };
+use crate::cluster_state::lineage::last_id_before;
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
@@ -102,7 +103,10 @@ fn check_newcomer(cx: &Context, newcomer: &JoiningNode) -> Result<Option<NodeId>
 /// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
 fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
-    let members = || cx.membership().into_iter().flat_map(|members| members.members());
+    let members = || {
+        let all = cx.membership().into_iter();
+        all.flat_map(|members| members.members().chain(members.suspended().keys().copied()))
+    };
     let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
     let earlier = enrollment.admission_of(newcomer).map(|(node, _)| *node);
     let named: BTreeSet<NodeId> =
@@ -172,7 +176,8 @@ fn admit_newcomer(
     let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
     let known =
         membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
-    let later = core::iter::successors(known.max(), |last| NodeId::new(last.value().checked_add(1)?));
+    let last = known.max().max(last_id_before(cx.applied));
+    let later = core::iter::successors(last, |last| NodeId::new(last.value().checked_add(1)?));
     let next = later.skip(1).find(|node| !is_revoked(cx, *node));
     let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, newcomer))
@@ -190,7 +195,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
             false if open.certificate.is_none() => JoinStage::Certificate,
             false => JoinStage::Start,
             true if replaces.is_empty() => return None,
-            true if replaces.iter().any(|former| membership.contains(*former)) => JoinStage::Retirement,
+            true if replaces.iter().any(|former| holds_place(membership, *former)) => JoinStage::Retirement,
             true => JoinStage::Replicas,
         };
         Some(PendingJoin { node: *node, address: open.newcomer.address.clone(), replaces, stage })
@@ -220,7 +225,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         return;
     };
     let is_settled = |node: NodeId, former: NodeId| {
-        if membership.contains(former) {
+        if holds_place(membership, former) {
             steady.contains(&former)
         } else {
             !has_replicas_for(cx, former, node)
@@ -231,7 +236,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
     let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
-    let is_missing = |former: NodeId| membership.contains(former) && !steady.contains(&former);
+    let is_missing = |former: NodeId| holds_place(membership, former) && !steady.contains(&former);
     let expiring = enrollment.admissions.iter().find(|(node, open)| {
         let is_awaited =
             !membership.removed().contains(node) && enrollment.predecessors(**node).any(is_missing);
@@ -244,6 +249,11 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         // None of these is ever refused.
         let _ = enroll(cx, change);
     }
+}
+
+/// Returns whether a node is a member, or a suspended one that may return.
+fn holds_place(membership: &raft::Membership, node: NodeId) -> bool {
+    membership.contains(node) || membership.suspended().contains_key(&node)
 }
 
 /// Returns whether a node has a partition of which no other one is in sync.

@@ -1,0 +1,58 @@
+//! The founding record, and a founder that loses its disk.
+
+use rivven_cluster::node::{Durable, Input, Output};
+
+use super::World;
+use super::event::Event;
+use crate::cluster::checkers::{Exemption, Rule};
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::{node_id, owner};
+use crate::kit::faults::Window;
+use crate::kit::runtime::MILLISECOND;
+
+/// Interval at which the world checks whether the cluster can tolerate the loss, in nanoseconds.
+const INTERVAL: u64 = 150 * MILLISECOND;
+
+impl<A: Application> World<A> {
+    /// Does what `init` does to the store of the first node, if the shape says so.
+    pub(super) fn write_founding_record(&mut self) {
+        if !self.scenario.shape.has_founding_record {
+            return;
+        }
+        let (batch, disk) = (Durable::founding_record(node_id(1)), &mut self.host(1).disk);
+        let written = disk.open(&owner(1)).map_err(|error| error.to_string()).and_then(|_| {
+            disk.submit(batch.clone(), false);
+            disk.complete()
+        });
+        disk.close();
+        self.end_process(1, Cut::Killed);
+        if let Err(error) = written {
+            self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));
+        }
+        let id = batch.id;
+        self.checkers.output(1, &Output::Write(batch));
+        self.checkers.input(1, &Input::Written(id));
+    }
+
+    /// Takes the disk of the founder: at once if it had a founding record, and otherwise when all members can warn it.
+    pub(super) fn wipe_founder(&mut self, place: usize, node: u64, window: &Window) {
+        if self.scenario.shape.has_founding_record || self.can_spare(node) {
+            self.replace_disk(node, window);
+        } else {
+            self.queue.push(self.now + INTERVAL, Event::Operation { place });
+        }
+    }
+
+    /// Checks that no second cluster has formed. Ends the run if the first one has lost its quorum with that disk.
+    pub(super) fn judge_founder(&mut self, node: u64, window: &Window) {
+        if !self.scenario.shape.has_founding_record || !self.effects.had(window.id) {
+            return;
+        }
+        self.checkers.founder_was_reachable(node);
+        if !self.can_spare(node) && !self.checkers.has_committed_since_wipe() {
+            self.checkers.exempt(Exemption::QuorumWiped);
+            self.is_over = true;
+        }
+    }
+}

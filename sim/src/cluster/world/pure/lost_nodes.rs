@@ -1,0 +1,79 @@
+//! Nodes that return after the cluster was recovered or restored without them. Each must stop, and stay stopped.
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::Durable;
+
+use super::process::Process;
+use super::{World, place};
+use crate::cluster::checkers::{Exemption, Rule};
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::owner;
+use crate::kit::runtime::MILLISECOND;
+use crate::reachable;
+
+/// Longest time before a lost node returns, in milliseconds.
+const RETURNS_WITHIN: u64 = 6000;
+/// Time after the end of the work in which it must have stopped, in milliseconds.
+const STOPS_WITHIN: u64 = RETURNS_WITHIN + 4000;
+
+impl<A: Application> World<A> {
+    /// Lets the members return that a survivor has left behind. Its disk `held` this state.
+    pub(super) fn bring_back(&mut self, survivor: u64, held: &Durable) {
+        let has_lineage = has_lineage_in(held, LogIndex::new(u64::MAX));
+        for node in 1..=self.scenario.shape.nodes {
+            if node == survivor || self.scenario.shape.succeeds(node) || !self.checkers.is_member(node) {
+                continue;
+            }
+            let durable = self.host(node).disk.read_all(&owner(node));
+            if has_lineage
+                && self.release.is_none()
+                && durable.is_ok_and(|it| has_lineage_in(&it, it.hard_state.commit))
+            {
+                self.checkers.ignore(node);
+                self.roster.bring_back(node);
+                self.start_within(node, 0, RETURNS_WITHIN);
+            } else {
+                self.checkers.exempt(Exemption::LostNodesStayAway);
+            }
+        }
+    }
+
+    /// Checks that a node which has started was not stopped by a later generation before.
+    pub(super) fn may_run(&mut self, node: u64) {
+        if self.host(node).is_superseded {
+            self.checkers
+                .broken(Rule::OneCluster, format!("node {node} has forgotten that it was superseded"));
+        }
+    }
+
+    /// Returns whether all nodes that have returned have stopped for good. Checks that this does not take too long.
+    pub(super) fn have_lost_nodes_stopped(&mut self) -> bool {
+        if self.hosts.iter().any(|host| host.is_superseded) {
+            reachable!(self.marks, Superseded);
+        }
+        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.roster.has_returned(*node)) else {
+            return true;
+        };
+        if self.now / MILLISECOND > self.scenario.shape.work_until + STOPS_WITHIN {
+            let role = self.hosts[place(node)].process.as_ref().and_then(Process::standing).map(|it| it.role);
+            let what =
+                format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
+            self.checkers.broken(Rule::OneCluster, what);
+        }
+        false
+    }
+}
+
+/// Checks whether a log has a lineage by this index.
+fn has_lineage_in(durable: &Durable, until: LogIndex) -> bool {
+    let restored = durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
+    let Some((mut state, _)) = restored else { return false };
+    for entry in durable.entries.iter().filter(|entry| entry.at.index <= until) {
+        if let Some(command) = entry.command().filter(|command| !command.is_empty()) {
+            state.apply(entry.at, command, |_| Bytes::new());
+        }
+    }
+    state.lineage().is_some()
+}

@@ -1,0 +1,235 @@
+//! The lineage of a cluster, which tells it from every other one with the same name, CA and node IDs.
+//!
+//! ```text
+//!   bootstrap ─► (ID, first generation) ─┬─ recover, restore ──────► (the same ID, a later generation)
+//!                                        └─ restore --independent ─► (another ID, a later generation)
+//! ```
+//!
+//! A generation is the wall-clock time of its recovery and a random number. So the generations of a cluster are unique and
+//! totally ordered, even if two survivors are recovered, or one backup is restored twice.
+
+use core::fmt;
+use core::str::FromStr;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
+use crate::base::rng::Seed;
+use crate::cluster_state::session::ClusterTime;
+use crate::raft::MEMBERS_MAX;
+
+/// Lowest feature level at which a cluster has a lineage.
+pub(crate) const LINEAGE: u16 = 6;
+/// Upper limit on the entries per second that a log grows by, on average over its life.
+pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
+/// Seconds of growth that a number leaps by at least. No log reaches that index without a recovery.
+pub(crate) const SECONDS_LEAPT: u64 = 1 << 20;
+/// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
+const NODES_PER_SECOND: u64 = 10;
+/// Cluster time for which the survivor of a recovery dials the former members.
+const SEARCH_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The [identity of a cluster](crate::guide::backups#lineage): a random ID, and a generation that each recovery and restore raises.
+///
+/// As text, it looks like `5f1c09a7e2d4.1798654321.8b02f6c1`.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Lineage {
+    cluster: ClusterId,
+    generation: Generation,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Generation {
+    seconds: u64,
+    nonce: u32,
+}
+
+/// A text is not a [`Lineage`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("this is not the lineage of a cluster: copy the one that `status` shows")]
+#[non_exhaustive]
+pub struct LineageError;
+
+/// How a generation began. A later variant needs more proof before it stops a node.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) enum Origin {
+    Bootstrap,
+    Recovery,
+    /// A restore, which may be a drill, or a loss before the cluster had a lineage.
+    Restore,
+}
+
+/// The replicated part of a lineage, apart from the ID.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Descent {
+    pub(crate) generation: Generation,
+    pub(crate) origin: Origin,
+    pub(crate) loss: Option<Loss>,
+}
+
+/// The nodes that the last recovery or restore has left behind.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Loss {
+    pub(crate) survivor: NodeId,
+    at: ClusterTime,
+    /// The other members at that time, with their addresses.
+    pub(crate) former: BTreeMap<NodeId, PeerName>,
+    /// Highest ID that the lost log may have assigned, if the cluster assigns IDs itself.
+    pub(crate) last_assigned: Option<NodeId>,
+}
+
+/// What the operator's command tells the first start of a survivor.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Succession {
+    pub(crate) origin: Origin,
+    /// The ID of an independent cluster.
+    pub(crate) new_id: Option<ClusterId>,
+    /// The generation that has stopped the survivor.
+    pub(crate) after: Generation,
+    /// The members at the end of its log.
+    pub(crate) members: Vec<NodeId>,
+}
+
+/// A node has stopped, because its cluster was recovered or restored without it. Its data is intact.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[error(
+    "the cluster was recovered or restored without this node: node {witness} knows the later generation {by}, and two clusters \
+     must not run (split brain). The data is kept; run `join` to add this host to that cluster, or `resume` to undo the stop"
+)]
+#[non_exhaustive]
+pub struct Superseded {
+    /// The lineage of the cluster that has taken over.
+    pub by: Lineage,
+    /// The node that has reported it.
+    pub witness: NodeId,
+}
+
+impl Lineage {
+    pub(crate) fn new(cluster: ClusterId, generation: Generation) -> Lineage {
+        Lineage { cluster, generation }
+    }
+
+    /// Returns the ID of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// Returns whether this is the same cluster as `earlier`, in the same generation or a later one.
+    #[must_use]
+    pub fn continues(&self, earlier: &Lineage) -> bool {
+        self.cluster == earlier.cluster && self.generation >= earlier.generation
+    }
+}
+
+impl fmt::Display for Lineage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Generation { seconds, nonce } = self.generation;
+        write!(f, "{:012x}.{seconds}.{nonce:x}", self.cluster.value())
+    }
+}
+
+impl FromStr for Lineage {
+    type Err = LineageError;
+
+    fn from_str(text: &str) -> Result<Lineage, LineageError> {
+        let parse = || {
+            let (cluster, generation) = text.trim().split_once('.')?;
+            let (seconds, nonce) = generation.split_once('.')?;
+            let generation =
+                Generation { seconds: seconds.parse().ok()?, nonce: u32::from_str_radix(nonce, 16).ok()? };
+            Some(Lineage { cluster: ClusterId::new(u64::from_str_radix(cluster, 16).ok()?), generation })
+        };
+        parse().ok_or(LineageError)
+    }
+}
+
+impl Descent {
+    /// Returns the descent that a cluster gains with the entry at `index`. Only the index tells of an earlier loss.
+    pub(super) fn gained_at(index: LogIndex) -> Descent {
+        let seconds = seconds_of_leap(index);
+        Descent {
+            generation: Generation { seconds: seconds.unwrap_or_default(), nonce: 0 },
+            origin: if seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
+            loss: None,
+        }
+    }
+
+    /// Returns the generation of a log that continues at `index`.
+    pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
+        let known = self.generation.max(succession.after).seconds;
+        Generation { seconds: known.saturating_add(1).max(seconds_of_leap(index).unwrap_or_default()), nonce }
+    }
+}
+
+impl Loss {
+    /// Records the members that are lost. Those of an earlier loss may still run, too.
+    pub(super) fn new(
+        earlier: Option<Loss>,
+        survivor: NodeId,
+        at: ClusterTime,
+        mut former: BTreeMap<NodeId, PeerName>,
+        last_assigned: Option<NodeId>,
+    ) -> Loss {
+        let earlier = earlier.into_iter().flat_map(|loss| loss.former);
+        former.extend(earlier.rev().take(MEMBERS_MAX));
+        former.remove(&survivor);
+        Loss { survivor, at, former, last_assigned }
+    }
+
+    /// Returns the addresses at which `node` looks for former members.
+    pub(crate) fn searched_by(&self, node: NodeId, now: ClusterTime) -> impl Iterator<Item = &PeerName> {
+        let searches = node == self.survivor && now < self.at.after(SEARCH_TIME);
+        self.former.values().filter(move |_| searches)
+    }
+}
+
+impl Succession {
+    /// Combines this with a command that has followed it before the node started.
+    pub(crate) fn followed_by(self, next: Succession) -> Succession {
+        Succession {
+            origin: self.origin.max(next.origin),
+            new_id: next.new_id.or(self.new_id),
+            after: self.after.max(next.after),
+            members: [self.members, next.members].concat(),
+        }
+    }
+}
+
+/// Draws the ID of a cluster. It has 48 bits, so that the position of a consumer has room for it.
+pub(crate) fn draw_id(seed: Seed) -> ClusterId {
+    ClusterId::new(seed.stream("cluster id", 0).draw() >> 16)
+}
+
+/// Returns the highest node ID that a lost log may have assigned, if the log at `index` continues after a loss.
+pub(crate) fn last_id_before(index: LogIndex) -> Option<NodeId> {
+    NodeId::new(seconds_of_leap(index)? * NODES_PER_SECOND)
+}
+
+/// Returns the wall-clock time to which a log has leapt, if it has.
+fn seconds_of_leap(index: LogIndex) -> Option<u64> {
+    Some(index.value() / INDEXES_PER_SECOND).filter(|seconds| *seconds >= SECONDS_LEAPT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lineage_round_trips_as_text_and_only_later_generations_continue_it() {
+        let parse = |text: &str| text.parse::<Lineage>();
+        let first = parse(" 00AB09a7e2d4.7.f\r\n").unwrap();
+        assert_eq!(first.to_string(), "00ab09a7e2d4.7.f");
+        let others = ["ab09a7e2d4.7.f", "ab09a7e2d4.7.10", "ab09a7e2d4.8.0", "ab09a7e2d4.7.e", "1.9.0"];
+        assert_eq!(others.map(|it| parse(it).unwrap().continues(&first)), [true, true, true, false, false]);
+        for wrong in ["", "ab.7", "ab.x.1", "ab.7.1.2"] {
+            assert_eq!(parse(wrong), Err(LineageError), "{wrong}");
+        }
+    }
+}

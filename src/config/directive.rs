@@ -1,0 +1,53 @@
+//! Comments in a node's files that mean something to this program, and nothing to earlier releases.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this writes the files of a node")]
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+/// A comment that says something to this program. What follows its label is for people.
+pub(super) struct Directive {
+    label: &'static str,
+    explanation: &'static str,
+}
+
+pub(super) const ENROLLED: Directive = Directive {
+    label: "# rivven: enrolled",
+    explanation: "Keep this line: without its data, this node must not found another cluster.",
+};
+pub(super) const FOUNDED: Directive = Directive {
+    label: "# rivven: founded",
+    explanation: "This CA belongs to a cluster, so `init` refuses it.",
+};
+
+impl Directive {
+    pub(super) fn is_in(&self, text: &str) -> bool {
+        text.lines().any(|line| line.trim_start().starts_with(self.label))
+    }
+
+    /// Returns a text that has this line.
+    pub(super) fn add_to(&self, text: &str) -> String {
+        format!("{text}{}", self.missing_from(text))
+    }
+
+    /// Appends the line to a file in UTF-8, unless that has it. The file keeps its owner, its mode and its links.
+    pub(super) fn append_to(&self, path: &Path) -> io::Result<()> {
+        let missing = self.missing_from(&fs::read_to_string(path)?);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let mut file = fs::File::options().append(true).open(path)?;
+        file.write_all(missing.as_bytes())?;
+        file.sync_all()
+    }
+
+    fn missing_from(&self, text: &str) -> String {
+        // UTF-16 without a byte order mark can pass for UTF-8.
+        if self.is_in(text) || text.contains('\0') {
+            return String::new();
+        }
+        let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+        let start = if text.ends_with('\n') { "" } else { end };
+        format!("{start}{}. {}{end}", self.label, self.explanation)
+    }
+}

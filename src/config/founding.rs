@@ -1,0 +1,95 @@
+//! Keeps a directory of `init`, `join` or `restore` from founding a second cluster.
+//!
+//! | Evidence | Place | Effect |
+//! |---|---|---|
+//! | the founding record | the store | Only with it does such a node found a cluster. |
+//! | a comment | `node.yaml` | It marks the node as such a one, even if only that file and the certificates were put back. |
+//! | the node's ID | `enrolled` | The node has been a member, so a founding record is a copy of one that was used. |
+//! | a comment | `authority/ca.pem` | `init` refuses the CA. |
+//!
+//! Earlier releases ignore the comments and accept the record, so their directories get all of this at their first start.
+#![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
+
+use std::fs;
+use std::path::Path;
+
+use super::directive::{ENROLLED, FOUNDED};
+use super::file::NodeFile;
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, has_store};
+use crate::base::id::ClusterName;
+use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
+use crate::formation::Founding;
+use crate::node::Durable;
+use crate::quic::system_entropy;
+use crate::storage::folder::failed;
+use crate::storage::segments::{has_unused_store, is_of_store};
+
+impl NodeFile {
+    /// Returns what entitles this node to found a cluster.
+    pub(super) fn founding(&self) -> Founding {
+        if self.founds || !(self.has_directive || self.is_in_folder()) {
+            Founding::Unrestricted
+        } else if self.has_been_member() {
+            Founding::Never
+        } else {
+            Founding::ByRecord
+        }
+    }
+
+    fn is_in_folder(&self) -> bool {
+        self.path.ends_with(FILE) && self.path.with_file_name(MARK).exists()
+    }
+
+    pub(super) fn has_been_member(&self) -> bool {
+        let mark = fs::read(self.path.with_file_name(MARK)).unwrap_or_default();
+        mark.trim_ascii() == self.settings.node_id.to_string().as_bytes()
+    }
+
+    /// Returns whether `init` has set this node up, and it has not founded its cluster yet.
+    pub(super) fn is_new_founder(&self) -> bool {
+        self.is_in_folder() && self.path.with_file_name(FIRST_TOKEN).exists() && !self.has_been_member()
+    }
+
+    /// Brings the directory of an earlier release up to date, and moves the founding record to another `data_dir`.
+    pub(super) fn protect(&self, cluster: &ClusterName) -> Result<(), StorageError> {
+        let (data, default) = (&self.runnable.data_dir, self.path.with_file_name("data"));
+        if self.is_new_founder() && has_store(data).is_ok_and(|has_store| !has_store) {
+            let is_elsewhere = is_unused(&default);
+            if is_elsewhere {
+                clear(&SystemFolder::claim(&default)?)?;
+            }
+            if is_elsewhere || !self.has_directive {
+                write_record(
+                    &SystemFolder::claim(data)?,
+                    &Owner { cluster: cluster.clone(), node: self.settings.node_id },
+                )?;
+            }
+        }
+        if self.is_in_folder() {
+            // In a read-only directory, the marker of `init` and `join` has to do.
+            let _ = ENROLLED.append_to(&self.path);
+            let _ = FOUNDED.append_to(&self.path.with_file_name(AUTHORITY).join("ca.pem"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a data directory has a store to which no node has written.
+pub(super) fn is_unused(data: &Path) -> bool {
+    SystemFolder::look(data).is_ok_and(|folder| has_unused_store(&folder))
+}
+
+/// Writes the founding record. The directory must have no store, or an unused one.
+pub(super) fn write_record(data: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
+    clear(data)?;
+    let salt = system_entropy().map_err(|error| failed(data, &error))?.stream("segment salt", 0).draw();
+    SegmentStorage::open(data.share(), owner, salt)?.write(&Durable::founding_record(owner.node))
+}
+
+fn clear(data: &SystemFolder) -> Result<(), StorageError> {
+    let remove = || {
+        data.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| data.remove(name))?;
+        data.sync()
+    };
+    remove().map_err(|error| failed(data, &error))
+}

@@ -1,0 +1,28 @@
+//! The names in a node's directory, and in its data directory.
+
+use std::path::Path;
+use std::{fs, io};
+
+/// The configuration file.
+pub(super) const FILE: &str = "node.yaml";
+/// Names next to the file: the CA directory, the request that registers the first token, and the marker of `init` and
+/// `join`.
+pub(super) const AUTHORITY: &str = "authority";
+pub(super) const FIRST_TOKEN: &str = "first-token.pub";
+pub(super) const MARK: &str = "enrolled";
+/// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
+pub(super) const SET_ASIDE: &str = "removed-";
+
+/// Returns whether a name in a data directory stays there when the node's data is set aside.
+pub(super) fn is_fixture(name: &str) -> bool {
+    [MARK, "lock", "lost+found"].contains(&name) || name.starts_with(SET_ASIDE)
+}
+
+/// Returns whether a directory holds anything that a node has stored.
+pub(super) fn has_store(data: &Path) -> io::Result<bool> {
+    let entries = match fs::read_dir(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(entries.iter().any(|entry| !is_fixture(&entry.file_name().to_string_lossy())))
+}

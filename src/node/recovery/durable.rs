@@ -1,0 +1,148 @@
+//! The durable state from which a node starts.
+
+use super::{marks, replay};
+#[cfg(feature = "driver-core")]
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{BootId, LogIndex, NodeId, PeerName, WriteId};
+use crate::cluster_state::ledger::ClusterState;
+use crate::formation;
+use crate::node::{StartError, Superseded, WriteBatch};
+use crate::partition::log::Logs;
+use crate::partition::metadata::Metadata;
+use crate::raft::{Entry, HardState, Recovered, Snapshot};
+
+/// The durable state from which a node starts. The default value represents an empty disk.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Durable {
+    /// Boot number of the last start.
+    pub boot: BootId,
+    /// The node's progress in bootstrapping or joining its cluster.
+    pub standing: formation::FormationState,
+    /// The latest snapshot, or `None` until the node belongs to a cluster.
+    pub snapshot: Option<Snapshot>,
+    /// The entries after the snapshot.
+    pub entries: Vec<Entry>,
+    /// Term, vote and commit index.
+    pub hard_state: HardState,
+    /// The structure of the partition logs, without their records. The node reads records on demand.
+    pub logs: Logs<()>,
+}
+
+impl Durable {
+    /// Returns the batch that writes the founding record into an empty store: `node` pledges to found a cluster alone.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn founding_record(node: NodeId) -> WriteBatch {
+        let standing = formation::VoterSet::new([node].into()).map(formation::FormationState::Pledged);
+        WriteBatch { id: WriteId::new(1), standing, ..WriteBatch::default() }
+    }
+
+    /// Applies a write batch to this state, as a store must.
+    ///
+    /// A custom driver can recover the state for [`Node::start`](crate::node::Node::start) by applying all durable batches in
+    /// order. The records of partitions are not retained: the driver must store them itself to serve
+    /// [`Output::Read`](crate::node::Output::Read).
+    pub fn apply(&mut self, batch: &WriteBatch) {
+        self.boot = batch.boot.unwrap_or(self.boot);
+        if let Some(standing) = &batch.standing {
+            self.standing = standing.clone();
+        }
+        if let Some(snapshot) = &batch.snapshot {
+            self.snapshot = Some(snapshot.clone());
+            self.entries.clear();
+        }
+        if let Some(snapshot) = &batch.compact {
+            self.snapshot = Some(snapshot.clone());
+            self.entries.retain(|entry| entry.at.index > snapshot.at.index);
+        }
+        if let Some(first) = batch.entries.first() {
+            let kept = self.entries.partition_point(|entry| entry.at.index < first.at.index);
+            self.entries.truncate(kept);
+            self.entries.extend(batch.entries.iter().cloned());
+        }
+        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
+        for change in &batch.logs {
+            self.logs.note(change);
+        }
+    }
+
+    /// Returns the cluster metadata that results from applying all entries, committed or not.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot is missing or cannot be decoded.
+    pub fn metadata(&self) -> Result<Metadata, StartError> {
+        Ok(self.cluster_state()?.metadata().clone())
+    }
+
+    /// Returns the whole state of the cluster after all entries.
+    pub(crate) fn cluster_state(&self) -> Result<ClusterState, StartError> {
+        Ok(replay(self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?, &self.entries)?)
+    }
+
+    /// Returns the address of a member after all entries, if the state is readable and has one.
+    #[must_use]
+    pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
+        Some(self.cluster_state().ok()?.directory().find(node)?.address.clone())
+    }
+
+    /// Returns the index at which the log continues, if a forced recovery waits for the next start.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn continues_at(&self) -> Option<LogIndex> {
+        marks::resumption(&self.entries)
+    }
+
+    /// Returns the reason if a later generation of the cluster has stopped this node.
+    #[must_use]
+    pub fn superseded(&self) -> Option<Superseded> {
+        marks::stop(&self.entries)
+    }
+
+    /// Returns the batch that lets such a node start again, or `None` if it was not stopped.
+    ///
+    /// The node stops again as soon as it meets that generation, so stop all nodes of that one first.
+    #[must_use]
+    pub fn resume(&self) -> Option<WriteBatch> {
+        self.superseded()?;
+        // A batch removes entries only by replacing what precedes them.
+        let previous = self.entries.iter().nth_back(1).cloned();
+        let snapshot = self.snapshot.clone().filter(|_| previous.is_none());
+        Some(WriteBatch {
+            id: WriteId::new(1),
+            snapshot,
+            entries: Vec::from_iter(previous),
+            ..WriteBatch::default()
+        })
+    }
+
+    /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
+    #[must_use]
+    pub fn refers_to_database(&self) -> bool {
+        let state = self.snapshot.as_ref().and_then(|snapshot| ClusterState::state_in(&snapshot.state).ok());
+        state.is_some_and(crate::application::kv::refers_to_database)
+    }
+
+    /// Restores the snapshot into a state machine. Returns the last index of the log.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
+        let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
+        let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
+        machine.restore_as(cluster_state.version(), state)?;
+        Ok(self.entries.last().map_or(snapshot.at, |entry| entry.at).index)
+    }
+
+    /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first inconsistency, which means that the disk has lost or changed synced data.
+    pub fn check(&self, node: NodeId) -> Result<(), StartError> {
+        if self.standing.cluster().is_none() {
+            return Ok(());
+        }
+        let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
+        let (hard_state, entries) = (self.hard_state, self.entries.clone());
+        Ok(Recovered { snapshot, hard_state, entries }.check(node)?)
+    }
+}

@@ -1,0 +1,58 @@
+//! The marks that end the log of a stopped node. They are local: no other node ever receives one.
+//!
+//! A mark is an entry that no release applies. A prefix names its kind, and a release ignores the kinds that it does not know.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::base::codec;
+use crate::base::id::LogIndex;
+use crate::cluster_state::lineage::{Succession, Superseded};
+use crate::cluster_state::session::NO_RECORD;
+use crate::raft::Entry;
+
+/// The last entry of a forced recovery, with the index at which the log continues.
+const RESUMPTION: &[u8] = b"goes on at";
+/// Precedes it, with the replicas that the metadata does not name.
+pub(super) const COPIES: &[u8] = b"has copies";
+/// Precedes it, with a [`Succession`].
+pub(super) const SUCCESSION: &[u8] = b"succeeds";
+/// The last entry of a node that a later generation has stopped.
+const STOP: &[u8] = b"is superseded";
+
+pub(super) fn of(prefix: &[u8], value: &impl Serialize) -> Bytes {
+    [&[NO_RECORD], prefix, &codec::encode(value)].concat().into()
+}
+
+/// Returns the values of the marks with this prefix.
+pub(super) fn all<'a, T: DeserializeOwned>(
+    entries: &'a [Entry],
+    prefix: &'a [u8],
+) -> impl Iterator<Item = T> {
+    entries.iter().filter_map(move |entry| codec::decode(after(entry, prefix)?).ok())
+}
+
+pub(super) fn of_resumption(index: LogIndex) -> Bytes {
+    [&[NO_RECORD], RESUMPTION, &index.value().to_le_bytes()].concat().into()
+}
+
+pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
+    Some(LogIndex::new(u64::from_le_bytes(after(entries.last()?, RESUMPTION)?.try_into().ok()?)))
+}
+
+pub(in crate::node) fn of_stop(stop: &Superseded) -> Bytes {
+    of(STOP, stop)
+}
+
+pub(super) fn stop(entries: &[Entry]) -> Option<Superseded> {
+    codec::decode(after(entries.last()?, STOP)?).ok()
+}
+
+pub(super) fn succession(entries: &[Entry]) -> Option<Succession> {
+    all(entries, SUCCESSION).reduce(Succession::followed_by)
+}
+
+fn after<'a>(entry: &'a Entry, prefix: &[u8]) -> Option<&'a [u8]> {
+    entry.command()?.strip_prefix(&[NO_RECORD])?.strip_prefix(prefix)
+}

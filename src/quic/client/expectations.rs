@@ -1,0 +1,81 @@
+//! What a client knows of its cluster beyond the CA: the lineage, and where the node on its own host listens.
+
+use core::time::Duration;
+
+use quinn::Connection;
+use tokio::time::{sleep, timeout};
+
+use super::request_stream::RequestStream;
+use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::client::Failure;
+use crate::node::protocol::request::NodeRequest;
+use crate::node::{Caller, Health, Lineage, Rejection, Reply};
+use crate::quic::connection::dial::{DIAL_TIMEOUT, DialError, dial};
+use crate::quic::connection::endpoint::Endpoint;
+use crate::quic::connection::identify;
+
+/// Time for which only the advertised address of the local node is dialed.
+const HEAD_START: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Expectations {
+    pub(super) lineage: Option<Lineage>,
+    pub(super) local: Option<LocalAddress>,
+}
+
+/// The two addresses of a node on this host. Behind NAT, the host may not reach the advertised one.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalAddress {
+    pub(crate) node: NodeId,
+    pub(crate) advertised: PeerName,
+    pub(crate) listening: PeerName,
+}
+
+impl Expectations {
+    /// Connects to the node that advertises an address.
+    pub(super) async fn dial(
+        &self,
+        endpoint: &Endpoint,
+        address: &PeerName,
+        cluster: &ClusterName,
+    ) -> Result<Connection, DialError> {
+        let Some(local) = self.local.as_ref().filter(|local| local.advertised == *address) else {
+            return dial(endpoint, address, cluster).await;
+        };
+        let mut failure = DialError::from(String::new());
+        let advertised =
+            async { dial(endpoint, address, cluster).await.map_err(|error| failure = error).ok() };
+        let listening = async {
+            sleep(HEAD_START).await;
+            let connection = dial(endpoint, &local.listening, cluster).await.ok()?;
+            (identify(&connection, cluster).ok()?.caller == Caller::Node(local.node)).then_some(connection)
+        };
+        let connection = tokio::select! {
+            biased;
+            Some(connection) = advertised => Some(connection),
+            Some(connection) = listening => Some(connection),
+            else => None,
+        };
+        connection.ok_or(failure)
+    }
+
+    /// Checks the lineage of a node before it gets any other request. A node that does not know its own yet passes.
+    pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
+        let Some(expected) = self.lineage else { return Ok(()) };
+        let found = match timeout(DIAL_TIMEOUT, stream.ask(NodeRequest::Health.into())).await {
+            Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
+                return Err(rejection.to_string().into());
+            }
+            Ok(Ok(reply)) => Health::of_reply(&reply).and_then(|health| health.lineage),
+            Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_refused: true }),
+            Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(reason.into()),
+            Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),
+        };
+        let Some(found) = found.filter(|found| !found.continues(&expected)) else { return Ok(()) };
+        let reason = format!(
+            "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client's files have \
+             {expected}; check the address, or use the files of that cluster"
+        );
+        Err(DialError { reason, is_refused: true })
+    }
+}

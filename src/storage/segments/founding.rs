@@ -1,0 +1,34 @@
+//! The store of a node that has never run. It has at most the [founding record](crate::formation#a-founding-record).
+
+use super::content::{Content, has_record_behind, read_file};
+use super::format::{Change, Record};
+use super::is_of_store;
+use super::record::{HEADER_BYTES, Segment, record_bytes};
+use super::spares::{Creation, segment_name};
+use crate::formation::FormationState;
+use crate::storage::folder::{Bytes, Folder};
+
+/// Returns whether `folder` has a store to which no node has written. An error counts as `false`.
+pub(crate) fn has_unused_store<F: Folder>(folder: &F) -> bool {
+    let names = folder.list().unwrap_or_default();
+    match names.iter().filter(|name| is_of_store(name)).collect::<Vec<_>>()[..] {
+        [name] if *name == segment_name(1) => is_unused(folder) == Some(true),
+        [name] => name == Creation::Now.name(),
+        _ => false,
+    }
+}
+
+fn is_unused<F: Folder>(folder: &F) -> Option<bool> {
+    let owner = Segment::decode(&read_file(folder, &segment_name(1), Bytes::read).ok()?).ok()?.owner;
+    let mut content = Content::load(folder, 1, owner).ok()?;
+    let Some(first) = content.passable(HEADER_BYTES) else {
+        return Some(!has_record_behind(&content, HEADER_BYTES, 0));
+    };
+    // The first write of a node has its boot number.
+    let is_founding_record = matches!(
+        first.record,
+        Record::Batch(Change { boot: None, standing: Some(FormationState::Pledged(_)), .. })
+    );
+    let end = HEADER_BYTES + record_bytes(first.header.length);
+    Some(is_founding_record && !has_record_behind(&content, end, first.header.serial))
+}
