@@ -14,7 +14,9 @@ use crate::base::redact::redact_path;
 use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
+use crate::node::{Durable, ForcedRecovery, Status};
 use crate::quic::{Credentials, system_entropy};
+use crate::raft::Role;
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
     check_vacant, has_node_data, place_of, verify_database,
@@ -38,17 +40,23 @@ pub enum OfflineError {
     Folder(#[from] FolderError),
     /// A member of the backup answers at this address, so a restore could stop a cluster that still runs.
     #[error(
-        "a member of the backup still runs at {0}, and a restore would supersede its cluster: stop all of its nodes, or test the \
+        "a member of the backup still runs at {0}, and a restore would compete with its cluster: stop all of its nodes, or test the \
          backup with --independent and another --address"
     )]
     StillRuns(PeerName),
+    /// The member at this address leads, so the cluster needs no recovery.
+    #[error(
+        "the member at {0} leads, so the cluster has a quorum, and a recovery would stop it: replace this node instead, or stop \
+         all other members first"
+    )]
+    StillLeads(PeerName),
     /// Another node answers at the address that the restored node would have.
     #[error(
         "a node answers at {0}, and would receive the commands for the restored one: choose another --address"
     )]
     AddressTaken(PeerName),
     /// The search for running members cannot begin.
-    #[error("cannot ask whether the members of the backup still run: {0}")]
+    #[error("cannot ask whether the other members still run: {0}")]
     Search(io::Error),
 }
 
@@ -252,6 +260,29 @@ fn at(path: &Path, error: &io::Error) -> BackupError {
     io::Error::new(error.kind(), format!("{}: {error}", redact_path(path).display())).into()
 }
 
+impl NodeFile {
+    /// Checks that none of the members which a recovery would remove still leads. `durable` is the state of this node.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError::StillLeads`] if one does, or an error if the certificates cannot be read.
+    #[doc(hidden)]
+    pub fn check_quorum_is_lost(
+        &self,
+        durable: &Durable,
+        recovery: &ForcedRecovery,
+    ) -> Result<(), OfflineError> {
+        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let others = recovery.members.members().filter(|node| *node != self.settings.node_id);
+        let addresses = others.filter_map(|node| durable.address_of(node)).collect();
+        let leads = |_: &PeerName, status: Option<&Status>| {
+            status.and_then(|status| status.raft.as_ref()).is_some_and(|raft| raft.role == Role::Leader)
+        };
+        let leader = find_running(&credentials, addresses, leads).map_err(OfflineError::Search)?;
+        leader.map_or(Ok(()), |address| Err(OfflineError::StillLeads(address)))
+    }
+}
+
 /// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent.
 pub(super) fn check_none_answers(
     backup: &Backup<impl Read>,
@@ -263,7 +294,12 @@ pub(super) fn check_none_answers(
     } else {
         backup.member_addresses().map_err(BackupError::from)?
     };
-    match find_running(credentials, members.clone(), target).map_err(OfflineError::Search)? {
+    let addresses = members.iter().filter(|address| *address != target).chain([target]).cloned().collect();
+    // A node that was started again with an empty disk belongs to no cluster.
+    let counts = |address: &PeerName, status: Option<&Status>| {
+        address == target || status.is_none_or(|status| status.formation.cluster().is_some())
+    };
+    match find_running(credentials, addresses, counts).map_err(OfflineError::Search)? {
         Some(address) if members.contains(&address) => Err(OfflineError::StillRuns(address)),
         Some(address) => Err(OfflineError::AddressTaken(address)),
         None => Ok(()),

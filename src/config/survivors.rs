@@ -1,4 +1,4 @@
-//! Looks for running nodes before a restore, which would stop their cluster or send it commands.
+//! Looks for running nodes before a recovery or a restore, which would stop their cluster or send it commands.
 
 use core::time::Duration;
 
@@ -7,23 +7,26 @@ use tokio::time::timeout;
 
 use crate::ClientError;
 use crate::base::id::PeerName;
+use crate::node::Status;
 use crate::quic::{Client, ClientConfig, Credentials, Environment};
 
 /// Time for which an address may be silent before it counts as free.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns an address at which a member of a cluster answers, or `target` if any node answers there.
+/// Returns an address whose answer `counts`. A node that rejects the request has no status.
 ///
 /// A node with another CA does not count: it can neither be stopped nor take commands.
 pub(super) fn find_running(
     credentials: &Credentials,
-    mut addresses: Vec<PeerName>,
-    target: &PeerName,
+    addresses: Vec<PeerName>,
+    counts: impl Fn(&PeerName, Option<&Status>) -> bool + Sync,
 ) -> std::io::Result<Option<PeerName>> {
-    addresses.extend((!addresses.contains(target)).then(|| target.clone()));
+    if addresses.is_empty() {
+        return Ok(None);
+    }
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let found = runtime.block_on(first_to_answer(credentials, addresses, target));
+        let found = runtime.block_on(first_to_answer(credentials, addresses, &counts));
         // A DNS lookup may still be blocked.
         runtime.shutdown_background();
         found
@@ -35,29 +38,25 @@ pub(super) fn find_running(
 async fn first_to_answer(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    target: &PeerName,
+    counts: impl Fn(&PeerName, Option<&Status>) -> bool,
 ) -> std::io::Result<Option<PeerName>> {
     let config = ClientConfig { addresses: addresses.clone(), timeout: PATIENCE };
     let client =
         Client::open(&Environment::for_client()?, credentials, config).map_err(std::io::Error::other)?;
     let mut asked = JoinSet::new();
     for address in addresses {
-        let (client, is_target) = (client.clone(), address == *target);
-        asked.spawn(async move {
-            let answers = match timeout(PATIENCE, client.status(&address)).await {
-                // A node that was started again with an empty disk belongs to no cluster.
-                Ok(Ok(status)) => is_target || status.formation.cluster().is_some(),
-                Ok(Err(error)) => matches!(error, ClientError::Rejected(_)),
-                Err(_) => false,
-            };
-            answers.then_some(address)
-        });
+        let client = client.clone();
+        asked.spawn(async move { (timeout(PATIENCE, client.status(&address)).await, address) });
     }
     let mut found = None;
     while found.is_none()
         && let Some(answer) = asked.join_next().await
     {
-        found = answer.ok().flatten();
+        found = match answer {
+            Ok((Ok(Ok(status)), address)) => counts(&address, Some(&status)).then_some(address),
+            Ok((Ok(Err(ClientError::Rejected(_))), address)) => counts(&address, None).then_some(address),
+            _ => None,
+        };
     }
     client.close();
     Ok(found)

@@ -134,6 +134,17 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
 }
 
 #[test]
+fn recovery_is_refused_while_another_member_leads() {
+    let (mut site, token) = Site::init();
+    site.run(1);
+    let (first, address, folder) = (site.address(1), site.address(2), site.path(2, ""));
+    succeeds(&["join", &first, "--token", &token, "--address", &address, "--folder", &folder, "--learner"]);
+    site.run(2);
+    site.0.kill(2);
+    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "has a quorum");
+}
+
+#[test]
 fn lost_node_stops_beside_the_survivor_and_its_host_joins_under_an_unused_id() {
     let (mut site, token) = Site::init();
     site.run(1);

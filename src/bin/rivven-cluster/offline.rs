@@ -207,6 +207,11 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             "{path} is damaged: flipped bits in records: {bits}; they are corrected when they are read, but check the disk"
         )));
     }
+    if survey.has_dead_damage {
+        println!(
+            "a repair has left damaged bytes behind, so a rollback to a release before 0.1.3 would quarantine this store"
+        );
+    }
     if durable.refers_to_database() {
         println!("the state is in a database, which only the node's own binary can verify");
     }

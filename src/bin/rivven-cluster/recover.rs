@@ -33,6 +33,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let (owner, mut storage) = open_to_write(&file)?;
     let durable = storage.recover()?;
     let survivor = durable.survive_at(owner.node, TokioClock::start().wall())?;
+    file.check_quorum_is_lost(&durable, &survivor)?;
     explain(&owner, &survivor, BEFORE_CONFIRMING)?;
     if let Some(Superseded { by, .. }) = durable.superseded() {
         println!(

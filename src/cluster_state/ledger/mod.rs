@@ -222,7 +222,9 @@ impl ClusterState {
         if succession.new_id.is_some() {
             loss.former.clear();
         }
-        self.descent = Some(Descent { generation, origin: succession.origin, loss: Some(loss) });
+        // What descends from a restore may be a drill, too.
+        let origin = succession.origin.max(earlier.origin);
+        self.descent = Some(Descent { generation, origin, loss: Some(loss) });
     }
 
     /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at

@@ -31,6 +31,8 @@ pub struct Survey {
     pub sizes: BTreeMap<PartitionId, (u64, u64)>,
     /// Number of flipped bits that were corrected. They are not repaired on disk.
     pub corrected_bits: usize,
+    /// Whether a segment has damaged bytes that no log needs any more, as after a repair. Releases before 0.1.3 reject them.
+    pub has_dead_damage: bool,
 }
 
 /// A segment in memory, with the positions of its batches.
@@ -75,6 +77,7 @@ impl<F: Folder> SegmentStorage<F> {
                 .map(|(partition, offsets)| super::recovery::lost(self.folder.place(), partition, offsets));
             loaded.damage.or(lost).map_or(Ok(()), Err)?;
             survey.corrected_bits += loaded.heads.corrections.len();
+            survey.has_dead_damage |= loaded.heads.has_damage;
         }
         Ok(survey)
     }
@@ -118,6 +121,7 @@ impl<F: Folder> SegmentStorage<F> {
         };
         let mut heads = Heads::default();
         let gap = content.scan(full.end, |decoded| {
+            heads.has_damage |= !decoded.damaged.is_empty();
             for found in decoded.changes() {
                 heads.note(&found);
             }

@@ -72,7 +72,7 @@ pub(super) async fn enroll_around(actor: Actor, loss: Window) {
     }
     while !actor.is_over() {
         if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
-            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 2, BRIEF_LIFETIME).await
+            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_LIFETIME).await
         {
             actor.demand(client.cancel_join(welcome.node)).await;
         }

@@ -105,7 +105,9 @@ impl Readiness {
         self.check_caught_up(cx)?;
         let own = cx.config.id;
         let predecessors = || cx.cluster_state.enrollment().predecessors(own);
-        if let Some(former) = predecessors().find(|former| membership.is_voter(*former)) {
+        let may_vote =
+            |former: &NodeId| membership.is_voter(*former) || membership.suspended().contains_key(former);
+        if let Some(former) = predecessors().find(may_vote) {
             return Err(NotReady::PredecessorVotes(former));
         }
         if !membership.contains(own) {

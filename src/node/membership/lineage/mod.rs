@@ -12,7 +12,9 @@
 //! | later generation by | believed from |
 //! |---|---|
 //! | `recover` | a member, a member before this cluster's own recovery, or any node at a member's address |
-//! | `restore` | any node at a member's address |
+//! | `restore`, or any `recover` after one | any node at a member's address |
+//!
+//! While a member is connected with this node's own lineage, another node with its ID is only a copy, and is not believed.
 //!
 //! # Two nodes with one ID
 //!
@@ -106,7 +108,9 @@ impl Lineages {
         } else if greeting.lineage.continues(&own) {
             let is_known = is_former || cx.membership().is_some_and(|members| members.has_known(from));
             let has_taken_a_place = is_at_link && is_address_of_member(cx, &greeting.dialed);
-            let is_proved = has_taken_a_place || (is_known && greeting.origin == Origin::Recovery);
+            let is_copy = from == cx.config.id || !self.is_foreign(cx, from);
+            let is_proved =
+                has_taken_a_place || (is_known && !is_copy && greeting.origin == Origin::Recovery);
             if is_proved { Finding::Superseded(greeting.lineage) } else { Finding::Nothing }
         } else if greeting.lineage.cluster() != own.cluster() && is_claim(cx, greeting) {
             Finding::Claimed

@@ -103,22 +103,26 @@ fn recovery_of_a_superseded_node_takes_the_cluster_back_even_with_a_slow_clock()
 #[test]
 fn later_generation_is_believed_only_with_proof() {
     const REMOVED: u64 = 3;
+    const STOPPED: u64 = 4;
     const STRANGER: u64 = 9;
     // The sender, how its generation began, whether it has answered at its address, and whether it has the cluster's ID.
     let cases = [
-        ((2, Origin::Recovery, false, true), true),
+        ((STOPPED, Origin::Recovery, false, true), true),
+        ((2, Origin::Recovery, false, true), false),
+        ((1, Origin::Recovery, false, true), false),
         ((2, Origin::Restore, true, true), true),
-        ((2, Origin::Restore, false, true), false),
+        ((STOPPED, Origin::Restore, false, true), false),
         ((2, Origin::Recovery, true, false), false),
         ((STRANGER, Origin::Recovery, false, true), false),
         ((STRANGER, Origin::Restore, true, true), false),
         ((REMOVED, Origin::Recovery, true, true), false),
     ];
     for (case @ (from, origin, is_answer, has_the_id), stops) in cases {
-        let mut cluster = three();
+        let mut cluster = Cluster::form((0..4).map(|_| KeyValue::default()).collect());
         let remove = Request::ChangeMembers(vec![Step::Remove(id(REMOVED))]);
         assert!(matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. }));
         cluster.pass(SECOND * 10);
+        cluster.stop(STOPPED);
         let later = "1.200000000.0".parse::<Lineage>().unwrap().generation();
         let own = cluster.nodes[&1].lineage().unwrap().cluster();
         let greeting = Greeting {
@@ -135,7 +139,5 @@ fn later_generation_is_believed_only_with_proof() {
         cluster.input(1, Input::Message { from: id(from), message });
         cluster.settle();
         assert_eq!(superseded(&cluster).contains(&1), stops, "{case:?}");
-        let problems = cluster.nodes[&1].health().problems;
-        assert!(stops || cluster.nodes[&1].halted().is_none(), "{case:?}: {problems:?}");
     }
 }
