@@ -215,15 +215,10 @@ impl SimFolder {
         });
     }
 
-    /// Returns the last name with this prefix.
-    pub(crate) fn last_named(&self, prefix: &str) -> Option<String> {
-        lock(&self.disk).now().seen.keys().rfind(|name| name.starts_with(prefix)).cloned()
-    }
-
     /// Returns the durable content of a file.
-    pub(crate) fn content(&self, name: &str) -> Option<Vec<u8>> {
+    pub(crate) fn content(&self, name: &str) -> Option<Bytes> {
         let image = self.image();
-        image.files.get(image.names.get(name)?).map(|content| content.copy(0..content.len()).to_vec())
+        image.files.get(image.names.get(name)?).map(|content| content.copy(0..content.len()))
     }
 
     /// Checks whether a file exists.

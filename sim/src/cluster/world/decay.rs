@@ -58,36 +58,11 @@ impl Decay {
     }
 }
 
-/// Damage to the file of a snapshot.
-pub(super) struct DamagedSnapshot {
-    name: String,
-    at: usize,
-    /// The content of the file since then.
-    content: Vec<u8>,
-}
-
-impl DamagedSnapshot {
-    /// Damages the newest snapshot, at the place that `pick` chooses.
-    pub(super) fn strike(folder: &SimFolder, pick: usize) -> Option<DamagedSnapshot> {
-        let name = folder.last_named("snapshot-")?;
-        let at = pick.checked_rem(folder.content(&name)?.len().saturating_sub(3))?;
-        folder.garble(&name, at);
-        Some(DamagedSnapshot { content: folder.content(&name)?, name, at })
-    }
-
-    /// Checks whether the file still has this damage.
-    pub(super) fn is_in(&self, folder: &SimFolder) -> bool {
-        folder.content(&self.name).is_some_and(|content| content == self.content)
-    }
-}
-
 /// Undoes the damage that the node has not replaced yet, if it cannot start with it.
 ///
 /// It may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
 pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner: &Owner) {
-    if let Some(damaged) = listing.snapshot.take().filter(|damaged| damaged.is_in(folder)) {
-        folder.garble(&damaged.name, damaged.at);
-    }
+    listing.snapshots.undo(folder);
     if !listing.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
         for (segment, at) in listing.holes.drain(..) {
             folder.garble(&segment, at);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::driver::{Folder as _, Owner, Storage, StorageError};
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId};
 use rivven_cluster::node::{Durable, StartError, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
@@ -361,20 +361,24 @@ impl NodeDisk {
 
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
     pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
-        self.stored().is_some_and(|disk| disk.damage_snapshot(pick))
+        self.stored()
+            .and_then(Stored::snapshots)
+            .and_then(|(damage, folder)| damage.strike(folder, pick))
+            .is_some()
     }
 
-    /// Records that the node has reported the repair. From now on, no start may find that damage.
-    pub(super) fn has_repaired_snapshot(&mut self) {
-        if let Some(disk) = self.stored() {
-            disk.forget_damage_of_snapshot();
+    /// Records that the node has reported the repair.
+    pub(super) fn has_repaired_snapshot(&mut self, index: LogIndex) {
+        if let Some((damage, _)) = self.stored().and_then(Stored::snapshots) {
+            damage.repaired(index);
         }
     }
 
     /// Checks whether the file of a snapshot is still damaged.
     pub(super) fn has_damaged_snapshot(&self) -> bool {
         let LogDisk::Stored(disk) = &self.log else { return false };
-        disk.listing().snapshot.as_ref().zip(disk.folder()).is_some_and(|(it, folder)| it.is_in(folder))
+        let damage = &disk.listing().snapshots;
+        disk.folder().is_some_and(|folder| damage.is_in(folder, damage.current))
     }
 
     /// Checks whether a gap has replaced a segment with a hole.

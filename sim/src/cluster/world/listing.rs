@@ -9,7 +9,7 @@ use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, What};
 use rivven_cluster::partition::replica::io::Batch;
 
-use super::decay::DamagedSnapshot;
+use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
 
 #[derive(Default)]
@@ -26,8 +26,7 @@ pub(super) struct Listing {
     is_damaged: bool,
     /// Segment and offset of damage outside of payloads.
     pub(super) holes: Vec<(String, usize)>,
-    /// The last damage to a snapshot, until the node reports its repair.
-    pub(super) snapshot: Option<DamagedSnapshot>,
+    pub(super) snapshots: SnapshotDamage,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
@@ -48,6 +47,7 @@ impl Listing {
         }
         self.logs = durable.logs.map(|()| ());
         self.last = Vec::new();
+        self.snapshots.current = durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
     }
 
     /// Records that the store begins to write a batch.
@@ -56,6 +56,9 @@ impl Listing {
             self.logs.note(&change);
         }
         self.last.clone_from(&batch.logs);
+        if let Some(snapshot) = batch.compact.as_ref().or(batch.snapshot.as_ref()) {
+            self.snapshots.current = snapshot.at;
+        }
         let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
         self.truncated.extend(truncations.map(|change| change.partition));
     }

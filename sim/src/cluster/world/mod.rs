@@ -15,6 +15,7 @@ mod phases;
 pub mod pure;
 mod report;
 mod roster;
+mod snapshot_damage;
 mod stored;
 pub mod turmoil;
 

@@ -16,8 +16,9 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
-use super::decay::{DamagedSnapshot, Decay, SEGMENT_BYTES, close_fatal_holes};
+use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
 use super::listing::{Listing, has_forgotten};
+use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
@@ -82,9 +83,8 @@ pub(super) trait Stored: Send {
     fn listing(&self) -> &Listing;
     fn aim(&mut self, owner: &Owner, batch: (PartitionId, Offset), is_hole: bool) -> Option<Decay>;
     fn decay(&mut self, decay: Decay);
-    /// Damages the snapshot, unless it is damaged already. Returns whether it has.
-    fn damage_snapshot(&mut self, pick: usize) -> bool;
-    fn forget_damage_of_snapshot(&mut self);
+    /// Returns the damage to the snapshots of a segment log, with its folder.
+    fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)>;
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
     fn is_renaming(&self) -> bool;
@@ -322,17 +322,8 @@ impl<M: Medium> Stored for StoredDisk<M> {
         }
     }
 
-    fn damage_snapshot(&mut self, pick: usize) -> bool {
-        let Some(folder) = self.medium.folder() else { return false };
-        if self.listing.snapshot.as_ref().is_some_and(|damaged| damaged.is_in(folder)) {
-            return false;
-        }
-        self.listing.snapshot = DamagedSnapshot::strike(folder, pick);
-        self.listing.snapshot.is_some()
-    }
-
-    fn forget_damage_of_snapshot(&mut self) {
-        self.listing.snapshot = None;
+    fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)> {
+        Some((&mut self.listing.snapshots, self.medium.folder()?))
     }
 
     fn is_busy(&self) -> bool {

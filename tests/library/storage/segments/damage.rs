@@ -314,7 +314,7 @@ fn scrub_reports_a_damaged_snapshot_until_it_is_saved_again() {
         }
     };
     assert!(!finds_damage(&mut store));
-    let path = folder.path().join("snapshot-0000000000000030-0000000000000002");
+    let path = folder.path().join("snapshot-000000000000001e-0000000000000002");
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, bytes).unwrap();

@@ -178,9 +178,9 @@ impl<A: Application> World<A> {
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
             }
-            Output::Event(NodeEvent::SnapshotRepaired { .. }) => {
+            Output::Event(NodeEvent::SnapshotRepaired { at, .. }) => {
                 reachable!(self.marks, SnapshotRepaired);
-                self.host(node).disk.has_repaired_snapshot();
+                self.host(node).disk.has_repaired_snapshot(at);
             }
             Output::Event(_) => {}
         }

@@ -1,0 +1,55 @@
+//! Decay of the snapshots in the segment log of a running node.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::raft::Position;
+
+use crate::cluster::storage::folder::SimFolder;
+
+/// The snapshot of a store, and the damage to its files.
+#[derive(Default)]
+pub(super) struct SnapshotDamage {
+    /// The snapshot that the last write refers to.
+    pub(super) current: Position,
+    /// Place of the damage in the file of each snapshot, with the content of that file since then.
+    damaged: BTreeMap<Position, (usize, Bytes)>,
+}
+
+impl SnapshotDamage {
+    /// Damages the current snapshot at the place that `pick` chooses, unless it is damaged already.
+    pub(super) fn strike(&mut self, folder: &SimFolder, pick: usize) -> Option<()> {
+        let name = file_of(self.current);
+        let content = folder.content(&name).filter(|_| !self.is_in(folder, self.current))?;
+        let at = pick.checked_rem(content.len().saturating_sub(3))?;
+        folder.garble(&name, at);
+        self.damaged.insert(self.current, (at, folder.content(&name)?));
+        Some(())
+    }
+
+    /// Checks whether the file of a snapshot still has its damage.
+    pub(super) fn is_in(&self, folder: &SimFolder, snapshot: Position) -> bool {
+        self.damaged
+            .get(&snapshot)
+            .is_some_and(|(_, content)| folder.content(&file_of(snapshot)).as_ref() == Some(content))
+    }
+
+    /// Records that the node has reported a repair. From now on, no start may find that damage.
+    pub(super) fn repaired(&mut self, index: LogIndex) {
+        self.damaged.retain(|snapshot, _| snapshot.index != index);
+    }
+
+    /// Undoes the damage that the node has not replaced yet.
+    pub(super) fn undo(&mut self, folder: &SimFolder) {
+        for (snapshot, (at, _)) in self.damaged.iter().filter(|(snapshot, _)| self.is_in(folder, **snapshot))
+        {
+            folder.garble(&file_of(*snapshot), *at);
+        }
+        self.damaged.clear();
+    }
+}
+
+fn file_of(snapshot: Position) -> String {
+    format!("snapshot-{:016x}-{:016x}", snapshot.index.value(), snapshot.term.value())
+}
