@@ -250,7 +250,10 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         match halt {
             Halt::Removed => self.roster.retire(node),
-            Halt::Superseded(_) => self.host(node).is_superseded = true,
+            Halt::Superseded(_) => {
+                reachable!(self.marks, Superseded);
+                self.host(node).is_superseded = true;
+            }
             Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
             Halt::DatabaseFailed { reason } => self.database_has_failed(node, reason),

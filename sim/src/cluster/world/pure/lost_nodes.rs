@@ -11,7 +11,6 @@ use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::owner;
 use crate::kit::runtime::MILLISECOND;
-use crate::reachable;
 
 /// Longest time before a lost node returns, in milliseconds.
 const RETURNS_WITHIN: u64 = 6000;
@@ -50,9 +49,6 @@ impl<A: Application> World<A> {
 
     /// Returns whether all nodes that have returned have stopped for good. Checks that this does not take too long.
     pub(super) fn have_lost_nodes_stopped(&mut self) -> bool {
-        if self.hosts.iter().any(|host| host.is_superseded) {
-            reachable!(self.marks, Superseded);
-        }
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.roster.has_returned(*node)) else {
             return true;
         };
