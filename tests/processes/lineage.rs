@@ -65,7 +65,7 @@ impl Site {
     }
 
     fn assert_founds_nothing(&self) {
-        assert_eq!(fails(&["run", "--config", &self.config(1)], "founding record"), Some(78));
+        assert_eq!(fails(&["run", "--config", &self.config(1)], "lost its data"), Some(78));
     }
 }
 
@@ -79,8 +79,7 @@ fn first_node_founds_one_cluster_whatever_happens_to_its_data() {
     fs::remove_dir_all(&data).unwrap();
     site.assert_founds_nothing();
 
-    fs::remove_dir_all(&data).unwrap();
-    fs::create_dir(&data).unwrap();
+    fs::create_dir_all(&data).unwrap();
     fs::write(record, unused).unwrap();
     site.assert_founds_nothing();
 
@@ -102,7 +101,7 @@ fn directory_of_an_earlier_release_founds_once_and_is_protected_afterwards() {
     let file = fs::read_to_string(site.config(1)).unwrap();
     let earlier: Vec<&str> = file.lines().filter(|line| !line.starts_with("# rivven:")).collect();
     fs::write(site.config(1), earlier.join("\n")).unwrap();
-    fs::remove_dir_all(site.path(1, "data")).unwrap();
+    fs::remove_file(site.path(1, "data/log-0000000000000001")).unwrap();
     site.run(1);
     site.0.kill(1);
     fs::remove_dir_all(site.path(1, "data")).unwrap();

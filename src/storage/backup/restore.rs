@@ -116,8 +116,12 @@ impl<R: Read> Backup<R> {
     #[cfg(feature = "config-base")]
     pub(crate) fn member_addresses(&self) -> Result<Vec<PeerName>, StartError> {
         let (members, cluster_state) = (self.survivor()?.members, self.durable().cluster_state()?);
-        let listed = cluster_state.directory().iter().filter(|(node, _)| members.contains(*node));
-        Ok(listed.map(|(_, listing)| listing.address.clone()).collect())
+        // A founder that is still alone is not in the directory yet.
+        let address_of = |node| {
+            let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
+            listed.or_else(|| Some(&cluster_state.metadata().node(node)?.address)).cloned()
+        };
+        Ok(members.members().filter_map(address_of).collect())
     }
 
     /// Reads the whole backup, and checks its checksums.

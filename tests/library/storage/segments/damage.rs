@@ -294,7 +294,10 @@ fn damaged_header_of_a_segment_or_a_write_costs_no_record_and_is_written_back() 
         fs::write(&path, bytes).unwrap();
         let (mut store, _) = resume(folder.path()).unwrap();
         assert_eq!((scrub(&mut store), lost(&mut store)), (0, Vec::new()), "byte {at}");
-        assert!(fs::read(&path).unwrap() == sound, "byte {at}");
+        drop(store);
+        // A damaged salt is replaced by one with the same effect.
+        assert!((24..32).contains(&at) || fs::read(&path).unwrap() == sound, "byte {at}");
+        assert_eq!(open(folder.path()).corrected_bits(), 0, "byte {at}");
     }
 }
 
