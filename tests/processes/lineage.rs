@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::commands::succeeds;
 use crate::support::{Nodes, rivven, text};
-use crate::waiting::{retry, until_json};
+use crate::waiting::{retry, until, until_json};
 
 /// Directories `n1` to `n4`, each with its own port.
 struct Site(Nodes);
@@ -64,6 +64,11 @@ impl Site {
         })
     }
 
+    /// Waits for a file that the first node writes beside its work, shortly after it has bootstrapped.
+    fn wait_for(&self, name: &str) {
+        until(name, || fs::read(self.path(1, name)).ok().filter(|content| !content.is_empty()));
+    }
+
     fn assert_founds_nothing(&self) {
         assert_eq!(fails(&["run", "--config", &self.config(1)], "lost its data"), Some(78));
     }
@@ -75,6 +80,7 @@ fn first_node_founds_one_cluster_whatever_happens_to_its_data() {
     let (data, record) = (site.path(1, "data"), site.path(1, "data/log-0000000000000001"));
     let unused = fs::read(&record).unwrap();
     site.run(1);
+    site.wait_for("enrolled");
     site.0.kill(1);
     fs::remove_dir_all(&data).unwrap();
     site.assert_founds_nothing();
@@ -116,6 +122,7 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
     site.command(1, &["kv", "put", "colour", "red"]);
     let (backup, client) = (site.path(1, "backup"), site.path(1, "shop.pem"));
     site.command(1, &["backup", "--out", &backup]);
+    site.wait_for("node.lineage");
     site.command(1, &["access", "issue", "shop.client", "--out", &client]);
     let (authority, folder, address) = (site.path(1, "authority"), site.path(2, ""), site.address(2));
     let restore = ["restore", "--from", &backup, "--authority", &authority, "--unsafe", "--yes"];
