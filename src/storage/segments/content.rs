@@ -9,7 +9,8 @@ use std::io;
 use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
-    ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,
+    ALIGNMENT, CHAIN_BYTES, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment,
+    record_bytes,
 };
 use super::spares::segment_name;
 use crate::base::codec;
@@ -141,14 +142,17 @@ impl Content {
     fn rebuild_header(&mut self, offset: u64) -> Option<Header> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
         let (damaged, rest) = (Header::decode_any(bytes)?, &bytes[RECORD_HEADER_BYTES..]);
-        let (serial, before) = (damaged.serial, damaged.before);
         let chains: Vec<(u64, u32)> = match self.previous {
             Some((end, previous)) if end == offset => vec![(previous.serial + 1, previous.checksum)],
-            // The predecessor is in another segment, so only a flipped bit in these two fields can be undone.
+            // The predecessor is in another segment, so only damage to one byte of these two fields can be undone.
             _ if offset == HEADER_BYTES => {
-                let serials = (0..u64::BITS).map(|bit| (serial ^ 1 << bit, before));
-                let befores = (0..u32::BITS).map(|bit| (serial, before ^ 1 << bit));
-                [(serial, before)].into_iter().chain(serials).chain(befores).collect()
+                let with_byte = |(at, mask): (usize, u8)| {
+                    let mut bytes = damaged.encode();
+                    bytes[at] ^= mask;
+                    Header::decode_any(&bytes).filter(|header| self.segment.begins(offset, *header))
+                };
+                let changes = CHAIN_BYTES.flat_map(|at| (1..=u8::MAX).map(move |mask| (at, mask)));
+                changes.filter_map(with_byte).chain([damaged]).map(|it| (it.serial, it.before)).collect()
             }
             _ => return None,
         };

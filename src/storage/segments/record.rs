@@ -27,6 +27,8 @@ pub(super) const FORMAT: u32 = 4;
 pub(super) const HEADER_BYTES: u64 = 4096;
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
+/// Place of the serial number and of the predecessor's checksum in a record's header.
+pub(super) const CHAIN_BYTES: core::ops::Range<usize> = 8..20;
 /// Alignment of records, in bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
