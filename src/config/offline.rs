@@ -7,7 +7,7 @@ use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
 use super::founding::write_record;
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
-use super::survivors::find_running;
+use super::survivors::{find_running, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
@@ -16,7 +16,6 @@ use crate::driver::{
 };
 use crate::node::{Durable, ForcedRecovery, Status};
 use crate::quic::{Credentials, system_entropy};
-use crate::raft::Role;
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
     check_vacant, has_node_data, place_of, verify_database,
@@ -44,12 +43,12 @@ pub enum OfflineError {
          backup with --independent and another --address"
     )]
     StillRuns(PeerName),
-    /// The member at this address leads, so the cluster needs no recovery.
+    /// The member at this address is connected to a majority of the voters, so the cluster needs no recovery.
     #[error(
-        "the member at {0} leads, so the cluster has a quorum, and a recovery would stop it: replace this node instead, or stop \
-         all other members first"
+        "the member at {0} reaches a majority of the voters, so the cluster has a quorum, and a recovery would stop it: start or \
+         replace this node instead, or stop all other members first"
     )]
-    StillLeads(PeerName),
+    HasQuorum(PeerName),
     /// Another node answers at the address that the restored node would have.
     #[error(
         "a node answers at {0}, and would receive the commands for the restored one: choose another --address"
@@ -261,11 +260,11 @@ fn at(path: &Path, error: &io::Error) -> BackupError {
 }
 
 impl NodeFile {
-    /// Checks that none of the members which a recovery would remove still leads. `durable` is the state of this node.
+    /// Checks that no member which this node knows still reaches a quorum. `durable` is the state of this node.
     ///
     /// # Errors
     ///
-    /// [`OfflineError::StillLeads`] if one does, or an error if the certificates cannot be read.
+    /// [`OfflineError::HasQuorum`] if one does, or an error if the certificates cannot be read.
     #[doc(hidden)]
     pub fn check_quorum_is_lost(
         &self,
@@ -273,27 +272,24 @@ impl NodeFile {
         recovery: &ForcedRecovery,
     ) -> Result<(), OfflineError> {
         let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
-        let others = recovery.members.members().filter(|node| *node != self.settings.node_id);
-        let addresses = others.filter_map(|node| durable.address_of(node)).collect();
-        let leads = |_: &PeerName, status: Option<&Status>| {
-            status.and_then(|status| status.raft.as_ref()).is_some_and(|raft| raft.role == Role::Leader)
-        };
-        let leader = find_running(&credentials, addresses, leads).map_err(OfflineError::Search)?;
-        leader.map_or(Ok(()), |address| Err(OfflineError::StillLeads(address)))
+        // If this directory is a copy, the original answers at its own address.
+        let addresses = recovery.members.members().filter_map(|node| durable.address_of(node)).collect();
+        let found = find_running(&credentials, addresses, |_, status| status.is_some_and(reaches_quorum));
+        found.map_err(OfflineError::Search)?.map_or(Ok(()), |address| Err(OfflineError::HasQuorum(address)))
     }
 }
 
-/// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent.
+/// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent and elsewhere.
 pub(super) fn check_none_answers(
     backup: &Backup<impl Read>,
     credentials: &Credentials,
     target: &PeerName,
 ) -> Result<(), OfflineError> {
-    let members = if backup.is_independent() {
-        Vec::new()
-    } else {
-        backup.member_addresses().map_err(BackupError::from)?
-    };
+    let mut members = backup.member_addresses().map_err(BackupError::from)?;
+    // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
+    if backup.is_independent() && !members.contains(target) {
+        members.clear();
+    }
     let addresses = members.iter().filter(|address| *address != target).chain([target]).cloned().collect();
     // A node that was started again with an empty disk belongs to no cluster.
     let counts = |address: &PeerName, status: Option<&Status>| {

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::ClientError;
 use crate::base::id::PeerName;
-use crate::node::Status;
+use crate::node::{LinkState, Status};
 use crate::quic::{Client, ClientConfig, Credentials, Environment};
 
 /// Time for which an address may be silent before it counts as free.
@@ -33,6 +33,14 @@ pub(super) fn find_running(
     };
     let found = std::thread::scope(|scope| scope.spawn(search).join());
     found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Checks whether a node is connected to a majority of its voters, including itself. They have a leader, or will soon.
+pub(super) fn reaches_quorum(status: &Status) -> bool {
+    let Some(raft) = &status.raft else { return false };
+    let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
+    let reached: Vec<_> = up.filter_map(|peer| peer.node).chain([status.node]).collect();
+    raft.voters.iter().filter(|voter| reached.contains(voter)).count() > raft.voters.len() / 2
 }
 
 async fn first_to_answer(

@@ -8,7 +8,7 @@
 //! A node has one task in progress at a time. The task must run after all earlier writes, and before all later ones.
 //! [The guide](crate::guide::damage) describes the scrub and the repair.
 
-use core::ops::Range;
+use core::ops::{Bound, Range};
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -107,6 +107,15 @@ impl Ranges {
     ) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
         let later = from.map_or_else(|| self.0.range(..), |from| self.0.range(from..));
         later.map(|((partition, start), end)| (*partition, *start..*end))
+    }
+
+    /// Iterates over the partitions that have a range.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let after = |last: &PartitionId| {
+            let later = (Bound::Excluded((*last, Offset::new(u64::MAX))), Bound::Unbounded);
+            self.0.range(later).next().map(|((partition, _), _)| *partition)
+        };
+        core::iter::successors(self.0.keys().next().map(|(partition, _)| *partition), after)
     }
 
     pub(crate) fn len(&self) -> usize {

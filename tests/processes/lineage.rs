@@ -140,7 +140,7 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
 }
 
 #[test]
-fn recovery_is_refused_while_another_member_leads() {
+fn recovery_is_refused_while_the_cluster_has_a_quorum() {
     let (mut site, token) = Site::init();
     site.run(1);
     let (first, address, folder) = (site.address(1), site.address(2), site.path(2, ""));
@@ -148,6 +148,16 @@ fn recovery_is_refused_while_another_member_leads() {
     site.run(2);
     site.0.kill(2);
     fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "has a quorum");
+
+    site.0.kill(1);
+    assert!(
+        Command::new("cp").args(["-a", &site.path(1, ""), &site.path(3, "")]).status().unwrap().success()
+    );
+    site.run(1);
+    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(3)], "has a quorum");
+
+    site.command(1, &["member", "remove", "2"]);
+    fails(&["health", "--config", &site.config(2)], "node 2 was removed");
 }
 
 #[test]

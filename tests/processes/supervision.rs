@@ -251,6 +251,8 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenPeerUnreachable", "rivven_problems{kind=\"unanswered\"}", "1x60"),
     ("RivvenGossipBlocked", "rivven_problems{kind=\"gossip_blocked\"}", "1x60"),
     ("RivvenNodeBehind", "rivven_problems{kind=\"follower_behind\"}", "1x60"),
+    ("RivvenOtherCluster", "rivven_problems{kind=\"other_cluster\"}", "1x60"),
+    ("RivvenMemberSuspended", "rivven_problems{kind=\"suspended\"}", "1x60"),
     ("RivvenLeaderUnstable", "rivven_elections_won_total", "0+1x60"),
     ("RivvenConnectionsDown", "rivven_links{state=\"down\"}", "1x60"),
     ("RivvenCertificateNotRenewed", "rivven_certificate_expires_timestamp_seconds", "200000x200"),

@@ -302,7 +302,9 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
 
 fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
     match request {
-        NodeRequest::Health | NodeRequest::AwaitApplied(_) => ("status".into(), Logged::Nothing),
+        NodeRequest::Health | NodeRequest::Lineage | NodeRequest::AwaitApplied(_) => {
+            ("status".into(), Logged::Nothing)
+        }
         NodeRequest::Snapshot => ("take a snapshot".into(), Logged::Plain),
         NodeRequest::ScrubRate(rate) => {
             (format!("limit the scrub to {rate} bytes per second").into(), Logged::Plain)

@@ -63,6 +63,7 @@ pub(super) enum Tagged {
     Reserved,
     Priority(u8),
     AuditedWithoutHash(StateSize),
+    Lineage,
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

@@ -3,13 +3,15 @@
 //! The call in the response is one of the sender, so the recipient cannot be waiting for it. A release that does not know a
 //! extension drops the message, whereas it would close the stream on an unknown variant of a message.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::application::state_machine::Rules;
 use crate::base::codec;
-use crate::base::id::NodeId;
+use crate::base::id::{NodeId, PartitionId};
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
@@ -29,6 +31,7 @@ const FITNESS: u32 = 64;
 const GREETING: u32 = 65;
 const SUPERSEDED: u32 = 66;
 const STAMP: u32 = 67;
+const DAMAGED: u32 = 68;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -44,6 +47,7 @@ pub(super) enum Extension {
     Greeting(Box<Greeting>),
     Superseded(Lineage),
     Stamp(Lineage),
+    Damaged(BTreeSet<PartitionId>),
     OlderCluster {
         node: NodeId,
         is_final: bool,
@@ -65,6 +69,7 @@ impl Extension {
             Extension::Greeting(greeting) => control(GREETING, greeting),
             Extension::Superseded(by) => control(SUPERSEDED, by),
             Extension::Stamp(lineage) => control(STAMP, lineage),
+            Extension::Damaged(partitions) => control(DAMAGED, partitions),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -84,6 +89,7 @@ impl Extension {
                 GREETING => Extension::Greeting(take(&mut entry)?),
                 SUPERSEDED => Extension::Superseded(take(&mut entry)?),
                 STAMP => Extension::Stamp(take(&mut entry)?),
+                DAMAGED => Extension::Damaged(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

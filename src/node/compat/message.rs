@@ -99,6 +99,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Greeting(greeting) => encode_extensions(no_call, at, [Extension::Greeting(greeting)]),
         PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
         PeerMessage::Stamp(lineage) => encode_extensions(no_call, at, [Extension::Stamp(lineage)]),
+        PeerMessage::Damaged(partitions) => encode_extensions(no_call, at, [Extension::Damaged(partitions)]),
         PeerMessage::OlderCluster { node, is_final } => {
             encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
         }
@@ -167,6 +168,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::Greeting(greeting) => PeerMessage::Greeting(greeting),
         Extension::Superseded(by) => PeerMessage::Superseded(by),
         Extension::Stamp(lineage) => PeerMessage::Stamp(lineage),
+        Extension::Damaged(partitions) => PeerMessage::Damaged(partitions),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }

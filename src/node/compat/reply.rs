@@ -13,6 +13,7 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
     let answer = match reply {
         NodeReply::Empty => envelope::encode(&()),
         NodeReply::Health(status, health) => envelope::encode(&(status, health.to_fields())),
+        NodeReply::Lineage(lineage) => envelope::encode(lineage),
         NodeReply::Enrollment(response) => envelope::encode(response),
         NodeReply::Exported { key, result, data } => Tagged::Exported(*key, *result).encode_with_data(data),
         NodeReply::Policy(policy) => envelope::encode(policy),

@@ -49,6 +49,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
     let Some(tagged) = Tagged::decode(query) else { return RemoteRequest::Unknown };
     RemoteRequest::Node(match tagged {
         Tagged::Health => NodeRequest::Health,
+        Tagged::Lineage => NodeRequest::Lineage,
         Tagged::Snapshot => NodeRequest::Snapshot,
         Tagged::Enroll(request) => NodeRequest::Enroll(request),
         Tagged::AwaitApplied(index) => NodeRequest::AwaitApplied(index),
@@ -77,6 +78,7 @@ impl NodeRequest {
     pub(crate) fn encode(self) -> Bytes {
         envelope::encode(&match self {
             NodeRequest::Health => Tagged::Health,
+            NodeRequest::Lineage => Tagged::Lineage,
             NodeRequest::Snapshot => Tagged::Snapshot,
             NodeRequest::Enroll(request) => Tagged::Enroll(request),
             NodeRequest::AwaitApplied(index) => Tagged::AwaitApplied(index),

@@ -2,6 +2,7 @@
 
 use core::net::SocketAddr;
 use core::ops::Range;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,8 @@ pub(crate) enum PeerMessage {
     },
     Beat(Box<Heartbeat>),
     Alterations(Vec<Alteration>),
+    /// Tells the controller of partitions that lack replicas, and of which the sender has damaged records.
+    Damaged(BTreeSet<PartitionId>),
     Replicas(Traffic),
     Repair(RepairMessage),
     Introduction(Introduction),

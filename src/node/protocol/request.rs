@@ -10,7 +10,7 @@ use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
 use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse};
 use crate::cluster_state::session::Proposal;
 use crate::node::backup::data::{ExportRequest, ExportResult};
-use crate::node::{Health, MachineStatus};
+use crate::node::{Health, Lineage, MachineStatus};
 use crate::partition::replicas::exchange::{Exchange, Exchanged};
 use crate::partition::replicas::io::PartitionRequest;
 use crate::raft::Step;
@@ -73,6 +73,8 @@ pub(crate) enum NodeRequest {
     Health,
     /// The same, and build a snapshot if the state has changed since the last one.
     Snapshot,
+    /// Return the lineage, which a client checks before any other request.
+    Lineage,
     /// A request about join tokens.
     Enroll(EnrollmentRequest),
     /// Reply as soon as this index is applied.
@@ -94,6 +96,7 @@ pub(crate) enum NodeReply<'a> {
     /// The request has no result, or is unknown.
     Empty,
     Health(&'a MachineStatus, &'a Health),
+    Lineage(Option<Lineage>),
     Enrollment(&'a EnrollmentResponse),
     Exported {
         key: u64,

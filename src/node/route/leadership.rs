@@ -1,10 +1,11 @@
-//! Collects the fitness of this node from the parts that measure it.
+//! Collects what this node reports to its leader from the parts that measure it: its fitness, and its damage.
 
 use core::time::Duration;
 
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::saturating_u32;
 use crate::node::protocol::fitness::Fitness;
+use crate::node::protocol::message::PeerMessage;
 use crate::node::{Node, Unfitness};
 
 impl<S: StateMachine> Node<S> {
@@ -13,6 +14,19 @@ impl<S: StateMachine> Node<S> {
         if self.state.leadership.is_due(&self.cx) {
             let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
             self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
+            self.report_damage();
+        }
+    }
+
+    /// Repair -> controller: names the partitions that no new replica can copy from this node.
+    fn report_damage(&mut self) {
+        let Node { cx, state, .. } = self;
+        let damaged = state.repair.damaged_and_short(cx.metadata());
+        let Some(leader) = cx.leader().filter(|_| !damaged.is_empty()) else { return };
+        if leader == cx.config.id {
+            state.control.note_damage(cx, leader, damaged);
+        } else if cx.can_send() {
+            cx.send_to(leader, PeerMessage::Damaged(damaged));
         }
     }
 

@@ -300,6 +300,7 @@ impl<S: StateMachine> Node<S> {
                 state.join.handle_notice(cx, from, notice);
             }
             PeerMessage::Beat(beat) => self.handle_heartbeat(from, *beat),
+            PeerMessage::Damaged(partitions) => state.control.note_damage(cx, from, partitions),
             PeerMessage::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
             PeerMessage::Replicas(traffic) => {

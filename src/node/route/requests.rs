@@ -95,6 +95,7 @@ impl<S: StateMachine> Node<S> {
     fn serve_node_request(&mut self, id: RequestId, sender: &Sender, request: NodeRequest) {
         let reply = match request {
             NodeRequest::Health => self.health_reply(),
+            NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.lineage())),
             NodeRequest::ScrubRate(rate) => {
                 self.state.repair.set_scrub_rate(self.cx.now, rate);
                 self.cx.node_reply(&NodeReply::Empty)

@@ -97,4 +97,6 @@ pub(super) struct Redundancy {
     pub(super) since: Option<Instant>,
     /// Last partition that was examined.
     pub(super) after: Option<PartitionId>,
+    /// The partitions of which each node has damaged records, and the time until which that report counts.
+    pub(super) damaged: BTreeMap<NodeId, (BTreeSet<PartitionId>, Instant)>,
 }

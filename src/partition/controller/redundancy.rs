@@ -5,7 +5,7 @@
 
 use core::ops::Bound;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::moves::{cancellation, is_active};
 use super::search::SearchState;
@@ -39,7 +39,17 @@ impl Copies {
 }
 
 impl Controller {
-    /// Returns the commands that add missing replicas, and those that give up an addition whose node has failed.
+    /// Records that a node has damaged records of these partitions. A copy from it would never end, and hold up the others.
+    pub(crate) fn note_damage(&mut self, node: NodeId, partitions: BTreeSet<PartitionId>, until: Instant) {
+        self.redundancy.damaged.insert(node, (partitions, until));
+    }
+
+    fn is_damaged(&self, id: PartitionId, partition: &Partition) -> bool {
+        let report = partition.leader.and_then(|leader| self.redundancy.damaged.get(&leader));
+        report.is_some_and(|(partitions, _)| partitions.contains(&id))
+    }
+
+    /// Returns the commands that add missing replicas, and those that give up an addition which cannot end.
     pub(super) fn restore_redundancy(
         &mut self,
         now: Instant,
@@ -48,6 +58,7 @@ impl Controller {
     ) -> Vec<Command> {
         let is_short = !metadata.short().is_empty() || !metadata.short_and_moving().is_empty();
         self.redundancy.since = is_short.then(|| self.redundancy.since.unwrap_or(now));
+        self.redundancy.damaged.retain(|_, (_, until)| now < *until);
         let is_planning = metadata.plan().is_some()
             || self.moves.draft.is_some()
             || matches!(self.moves.search, SearchState::Requested | SearchState::Running);
@@ -63,7 +74,7 @@ impl Controller {
             let Some(partition) = metadata.partition(*id) else { continue };
             copies.count(partition.leader, partition.adding());
             // The new replica counts towards `min_in_sync`, so records may be waiting for it.
-            if partition.adding().any(|node| !is_active(metadata, node)) {
+            if self.is_damaged(*id, partition) || partition.adding().any(|node| !is_active(metadata, node)) {
                 commands.extend(cancellation(*id, metadata));
             }
         }
@@ -94,7 +105,10 @@ impl Controller {
         let (limits, leader) = (self.settings.limits, partition.leader?);
         let is_busy =
             |counts: &BTreeMap<NodeId, u32>, node| counts.get(&node).is_some_and(|it| *it >= limits.per_node);
-        if copies.total >= to_usize(limits.total) || is_busy(&copies.from, leader) {
+        if copies.total >= to_usize(limits.total)
+            || is_busy(&copies.from, leader)
+            || self.is_damaged(id, partition)
+        {
             return None;
         }
         let target = target_of(partition, usize::from(spec.replicas), metadata, candidates, copies);

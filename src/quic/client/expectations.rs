@@ -9,7 +9,7 @@ use super::request_stream::RequestStream;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::client::Failure;
 use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Health, Lineage, Rejection, Reply};
+use crate::node::{Caller, Lineage, Rejection, Reply};
 use crate::quic::connection::dial::{DIAL_TIMEOUT, DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::identify;
@@ -62,11 +62,11 @@ impl Expectations {
     /// Checks the lineage of a node before it gets any other request. A node that does not know its own yet passes.
     pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
         let Some(expected) = self.lineage else { return Ok(()) };
-        let found = match timeout(DIAL_TIMEOUT, stream.ask(NodeRequest::Health.into())).await {
+        let found = match timeout(DIAL_TIMEOUT, stream.ask(NodeRequest::Lineage.into())).await {
             Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
                 return Err(rejection.to_string().into());
             }
-            Ok(Ok(reply)) => Health::of_reply(&reply).and_then(|health| health.lineage),
+            Ok(Ok(reply)) => reply.node_answer::<Option<Lineage>>().flatten(),
             Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_refused: true }),
             Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(reason.into()),
             Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),

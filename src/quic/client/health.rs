@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::base::id::{NodeId, PeerName};
-use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem};
+use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem, Rejection};
 use crate::partition::metadata::{Metadata, Topic};
 use crate::quic::{Client, ClientError};
 
@@ -117,7 +117,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns [`ClientError::Unavailable`] if no node answers before the timeout.
+    /// Returns [`ClientError::Unavailable`] if no node answers before the timeout, and [`ClientError::Rejected`] if this
+    /// client has no access.
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
         let listed = self.members().await?;
         let mut asked = JoinSet::new();
@@ -130,8 +131,7 @@ impl Client {
         // After a timeout, the list is that of a follower. It lacks the progress, and may be far behind.
         let has_leader = listed.members.iter().any(|member| member.matched.is_some());
         // This read comes last, so that no answer is newer than the ISRs.
-        let metadata = if has_leader { self.metadata().await.ok() } else { None };
-        let metadata = metadata.map(|(_, metadata)| metadata);
+        let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = listed.leader.filter(|_| metadata.is_some());
         let (mut members, mut pending_joins, mut ready) = (Vec::new(), Vec::new(), Ready::new());
         for (member, view) in answers {
@@ -157,6 +157,14 @@ impl Client {
             under_replicated,
             suspended: listed.suspended,
         })
+    }
+
+    /// Reads the metadata. Returns `None` during an outage, which a denial is not.
+    async fn metadata_unless_down(&self) -> Result<Option<Metadata>, ClientError> {
+        match self.metadata().await {
+            Err(error @ ClientError::Rejected(Rejection::Denied(_) | Rejection::Forbidden)) => Err(error),
+            read => Ok(read.ok().map(|(_, metadata)| metadata)),
+        }
     }
 
     async fn examine(&self, member: MemberStatus) -> (MemberHealth, View) {

@@ -89,7 +89,9 @@ fn invalid_token_is_rejected_with_a_reason_and_counted() {
         text.split_whitespace().find(|word| word.starts_with("rivven1-")).expect("a token").to_owned()
     };
     let unknown = token_in(
-        &first.exec("init --cluster prod --address node1:9093 --folder spare").expect("the same authority"),
+        &first
+            .exec("init --cluster prod --address node1:9093 --folder spare --reuse-ca")
+            .expect("the same authority"),
     );
     let late = lab.host(4, 14);
     for (token, reason, result) in [

@@ -101,6 +101,22 @@ fn recovery_of_a_superseded_node_takes_the_cluster_back_even_with_a_slow_clock()
 }
 
 #[test]
+fn recovery_of_a_restored_node_still_counts_as_a_restore() {
+    let mut cluster = three();
+    cluster.stop(1);
+    let durable = &mut cluster.disk(1).durable;
+    let restore = durable.survive_from(id(1), id(1), WallSeconds(200_000_000), (Origin::Restore, None));
+    durable.apply(&restore.unwrap().batch);
+    start(&mut cluster, 1);
+    cluster.pass(SECOND * 10);
+    cluster.stop(1);
+    recover(&mut cluster, 1, 60);
+    start(&mut cluster, 1);
+    cluster.pass(SECOND * 10);
+    assert_eq!(cluster.nodes[&1].cx.cluster_state.descent().unwrap().origin, Origin::Restore);
+}
+
+#[test]
 fn later_generation_is_believed_only_with_proof() {
     const REMOVED: u64 = 3;
     const STOPPED: u64 = 4;

@@ -107,6 +107,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Beat(_)
         | PeerMessage::Fitness(_)
         | PeerMessage::Alterations(_)
+        | PeerMessage::Damaged(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwards { .. }
         | PeerMessage::ReadIndex(_)

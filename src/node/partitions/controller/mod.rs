@@ -5,9 +5,11 @@
 //!   metadata ─────────────────────────────────────────────────────────────┼─► controller ─► commands ─► raft
 //! ```
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{NodeId, RequestId};
+use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::Ordered;
@@ -28,6 +30,7 @@ use crate::swim::State;
 const RACK_BYTES_MAX: usize = 255;
 /// Maximum number of partition changes that are accepted from one message.
 const HEARD_AT_ONCE: usize = 10_000;
+const REPORTS_MISSED_MAX: u32 = 10;
 
 /// Controller, and the time of its next review.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -72,6 +75,18 @@ impl Control {
         alterations.retain(|alteration| alteration.leader == from);
         if self.controller.is_some() && !alterations.is_empty() {
             cx.propose_metadata(Command::AlterPartitions(alterations));
+        }
+    }
+
+    /// Passes a node's report of its damaged partitions to the controller. The node repeats it within an election timeout.
+    pub(in crate::node) fn note_damage(
+        &mut self,
+        cx: &Context,
+        from: NodeId,
+        partitions: BTreeSet<PartitionId>,
+    ) {
+        if let Some(controller) = &mut self.controller {
+            controller.note_damage(from, partitions, cx.now + cx.election_timeout() * REPORTS_MISSED_MAX);
         }
     }
 

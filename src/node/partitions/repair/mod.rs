@@ -24,7 +24,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{RepairMessage, RepairRequest};
 use crate::node::{Event, Integrity, Output};
 use crate::partition::log::{Logs, Read};
+use crate::partition::metadata::Metadata;
 use crate::partition::records;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::Batch;
@@ -55,6 +56,8 @@ const SKIP_PAUSE: Duration = Duration::from_millis(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged ranges. Others are noted when they are found again.
 const DAMAGED_MAX: usize = 16_384;
+/// Maximum number of damaged partitions that the controller learns of.
+const REPORTED_MAX: usize = 1024;
 
 /// What a node knows of damage in its records, and the work on it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -121,6 +124,13 @@ impl Repair {
     pub(in crate::node) fn integrity(&self) -> Integrity {
         let damaged_batches = to_u64(self.damaged.len());
         Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
+    }
+
+    /// Returns the partitions with damaged records that have fewer replicas than their topics ask for.
+    pub(in crate::node) fn damaged_and_short(&self, metadata: &Metadata) -> BTreeSet<PartitionId> {
+        let is_short =
+            |id: &PartitionId| metadata.short().contains(id) || metadata.short_and_moving().contains(id);
+        self.damaged.partitions().take(REPORTED_MAX).filter(is_short).collect()
     }
 
     /// Handles that the disk cannot read the record at an offset.

@@ -74,6 +74,8 @@ impl Rank {
 
     fn to_ask(request: &NodeRequest) -> Rank {
         match request {
+            // An independent copy of a cluster has removed its members, and must not tell them so.
+            NodeRequest::Lineage => Rank::Removed,
             NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
             NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
@@ -161,6 +163,7 @@ impl Rank {
             | PeerMessage::Superseded(_)
             | PeerMessage::Beat(_)
             | PeerMessage::Alterations(_)
+            | PeerMessage::Damaged(_)
             | PeerMessage::Snapshot(SnapshotMessage::Received { .. })
             | PeerMessage::StateTransfer(StateMessage::Request(..) | StateMessage::WantsSnapshot(_))
             | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_)) | Traffic::Probe(_))

@@ -210,6 +210,7 @@ fn extensions() -> Rows {
     let unrestrict = access::Change::Unrestrict("other.client".parse().unwrap());
     let requests = kinds! { NodeRequest, Request::from;
         NodeRequest::Health => NodeRequest::Health, CLIENTS;
+        NodeRequest::Lineage => NodeRequest::Lineage, EVERYBODY;
         NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
@@ -343,6 +344,7 @@ fn every_message_against_every_node() {
         PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(Vec::new()))), OF_MEMBERS;
         PeerMessage::ReadIndex(_) => PeerMessage::ReadIndex(call), OF_MEMBERS;
         PeerMessage::Beat(_) => PeerMessage::Beat(Box::new(beat)), OF_MEMBERS;
+        PeerMessage::Damaged(_) => PeerMessage::Damaged(Default::default()), OF_MEMBERS;
         PeerMessage::Alterations(_) => PeerMessage::Alterations(Vec::new()), OF_MEMBERS;
         PeerMessage::StateTransfer(StateMessage::Piece(..)) => PeerMessage::StateTransfer(StateMessage::Piece(1, "".into())), UNLESS_REMOVED;
         PeerMessage::StateTransfer(StateMessage::Request(..)) => PeerMessage::StateTransfer(StateMessage::Request(1, "".into())), OF_MEMBERS;

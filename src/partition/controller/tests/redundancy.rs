@@ -48,3 +48,22 @@ fn nothing_is_added_if_replacement_is_switched_off() {
     world.pass(SECOND * 120);
     assert_eq!([1, 2, 3, 4].map(|node| world.holds(node)), [4, 0, 0, 0]);
 }
+
+#[test]
+fn damaged_partitions_give_way_to_the_others_until_they_are_repaired() {
+    let mut world = survivor(6);
+    world.copies = false;
+    world.pass(SECOND * 60);
+    let moving = world.partitions().into_iter().filter(|(_, partition)| partition.adding().count() > 0);
+    let damaged: BTreeSet<PartitionId> = moving.map(|(id, _)| id).collect();
+    assert!(!damaged.is_empty());
+    world.controller.note_damage(id(1), damaged.clone(), world.now + SECOND * 100);
+    world.pass(SECOND);
+    world.copies = true;
+    world.pass(SECOND * 90);
+    for (id, partition) in world.partitions() {
+        assert_eq!(partition.replicas.len(), if damaged.contains(&id) { 1 } else { 3 });
+    }
+    world.pass(SECOND * 30);
+    assert!(world.metadata.short().is_empty());
+}
