@@ -14,7 +14,7 @@ use crate::base::redact::redact_path;
 use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
-use crate::node::{Durable, ForcedRecovery, Status};
+use crate::node::{Durable, ForcedRecovery};
 use crate::quic::{Credentials, system_entropy};
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
@@ -46,9 +46,18 @@ pub enum OfflineError {
     /// The member at this address is connected to a majority of the voters, so the cluster needs no recovery.
     #[error(
         "the member at {0} reaches a majority of the voters, so the cluster has a quorum, and a recovery would stop it: start or \
-         replace this node instead, or stop all other members first"
+         replace this node instead. If the others have failed just now, retry in ten seconds"
     )]
     HasQuorum(PeerName),
+    /// The member at this address rejects the certificate of the node that is to be recovered.
+    #[error(
+        "the member at {0} still runs, and refuses this node, which may have been removed: recover a current member, or stop all \
+         other members first"
+    )]
+    RefusedByMember(PeerName),
+    /// An independent cluster would have the address of a member of the backup, whose cluster still runs.
+    #[error("{0} belongs to a member of the backup, whose cluster still runs: choose another --address")]
+    AddressOfMember(PeerName),
     /// Another node answers at the address that the restored node would have.
     #[error(
         "a node answers at {0}, and would receive the commands for the restored one: choose another --address"
@@ -264,7 +273,7 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError::HasQuorum`] if one does, or an error if the certificates cannot be read.
+    /// [`OfflineError::HasQuorum`] if one does, or another error if one refuses this node or the certificates cannot be read.
     #[doc(hidden)]
     pub fn check_quorum_is_lost(
         &self,
@@ -273,9 +282,12 @@ impl NodeFile {
     ) -> Result<(), OfflineError> {
         let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
         // If this directory is a copy, the original answers at its own address.
-        let addresses = recovery.members.members().filter_map(|node| durable.address_of(node)).collect();
-        let found = find_running(&credentials, addresses, |_, status| status.is_some_and(reaches_quorum));
-        found.map_err(OfflineError::Search)?.map_or(Ok(()), |address| Err(OfflineError::HasQuorum(address)))
+        let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
+        let found = find_running(&credentials, addresses, |address, status| match status {
+            Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
+            None => Some(OfflineError::RefusedByMember(address)),
+        });
+        found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
     }
 }
 
@@ -285,19 +297,24 @@ pub(super) fn check_none_answers(
     credentials: &Credentials,
     target: &PeerName,
 ) -> Result<(), OfflineError> {
+    let is_independent = backup.is_independent();
     let mut members = backup.member_addresses().map_err(BackupError::from)?;
     // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
-    if backup.is_independent() && !members.contains(target) {
+    if is_independent && !members.contains(target) {
         members.clear();
     }
     let addresses = members.iter().filter(|address| *address != target).chain([target]).cloned().collect();
-    // A node that was started again with an empty disk belongs to no cluster.
-    let counts = |address: &PeerName, status: Option<&Status>| {
-        address == target || status.is_none_or(|status| status.formation.cluster().is_some())
-    };
-    match find_running(credentials, addresses, counts).map_err(OfflineError::Search)? {
-        Some(address) if members.contains(&address) => Err(OfflineError::StillRuns(address)),
-        Some(address) => Err(OfflineError::AddressTaken(address)),
-        None => Ok(()),
-    }
+    let found = find_running(credentials, addresses, |address, status| {
+        // A node that was started again with an empty disk belongs to no cluster.
+        if address != *target && status.is_some_and(|status| status.formation.cluster().is_none()) {
+            None
+        } else if !members.contains(&address) {
+            Some(OfflineError::AddressTaken(address))
+        } else if is_independent {
+            Some(OfflineError::AddressOfMember(target.clone()))
+        } else {
+            Some(OfflineError::StillRuns(address))
+        }
+    });
+    found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
 }

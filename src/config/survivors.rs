@@ -13,20 +13,20 @@ use crate::quic::{Client, ClientConfig, Credentials, Environment};
 /// Time for which an address may be silent before it counts as free.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns an address whose answer `counts`. A node that rejects the request has no status.
+/// Returns the first finding that `judge` makes in the answer of a node. A node that rejects the request has no status.
 ///
 /// A node with another CA does not count: it can neither be stopped nor take commands.
-pub(super) fn find_running(
+pub(super) fn find_running<T: Send>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    counts: impl Fn(&PeerName, Option<&Status>) -> bool + Sync,
-) -> std::io::Result<Option<PeerName>> {
+    judge: impl Fn(PeerName, Option<&Status>) -> Option<T> + Sync,
+) -> std::io::Result<Option<T>> {
     if addresses.is_empty() {
         return Ok(None);
     }
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let found = runtime.block_on(first_to_answer(credentials, addresses, &counts));
+        let found = runtime.block_on(first_to_answer(credentials, addresses, &judge));
         // A DNS lookup may still be blocked.
         runtime.shutdown_background();
         found
@@ -43,11 +43,11 @@ pub(super) fn reaches_quorum(status: &Status) -> bool {
     raft.voters.iter().filter(|voter| reached.contains(voter)).count() > raft.voters.len() / 2
 }
 
-async fn first_to_answer(
+async fn first_to_answer<T>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    counts: impl Fn(&PeerName, Option<&Status>) -> bool,
-) -> std::io::Result<Option<PeerName>> {
+    judge: impl Fn(PeerName, Option<&Status>) -> Option<T>,
+) -> std::io::Result<Option<T>> {
     let config = ClientConfig { addresses: addresses.clone(), timeout: PATIENCE };
     let client =
         Client::open(&Environment::for_client()?, credentials, config).map_err(std::io::Error::other)?;
@@ -61,8 +61,8 @@ async fn first_to_answer(
         && let Some(answer) = asked.join_next().await
     {
         found = match answer {
-            Ok((Ok(Ok(status)), address)) => counts(&address, Some(&status)).then_some(address),
-            Ok((Ok(Err(ClientError::Rejected(_))), address)) => counts(&address, None).then_some(address),
+            Ok((Ok(Ok(status)), address)) => judge(address, Some(&status)),
+            Ok((Ok(Err(ClientError::Rejected(_))), address)) => judge(address, None),
             _ => None,
         };
     }

@@ -128,6 +128,10 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
     let restore = ["restore", "--from", &backup, "--authority", &authority, "--unsafe", "--yes"];
     let restore = [&restore[..], &["--folder", &folder, "--address", &address]].concat();
     fails(&restore, "--independent");
+    fails(
+        &[&restore[..restore.len() - 1], &[&site.address(1), "--independent"]].concat(),
+        "belongs to a member",
+    );
     succeeds(&[&restore[..], &["--independent"]].concat());
     site.run(2);
     assert_eq!(site.command(2, &["kv", "get", "colour"]).trim(), "red");
@@ -158,6 +162,7 @@ fn recovery_is_refused_while_the_cluster_has_a_quorum() {
 
     site.command(1, &["member", "remove", "2"]);
     fails(&["health", "--config", &site.config(2)], "node 2 was removed");
+    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "refuses this node");
 }
 
 #[test]

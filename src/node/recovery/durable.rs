@@ -86,6 +86,21 @@ impl Durable {
         Some(self.cluster_state().ok()?.directory().find(node)?.address.clone())
     }
 
+    /// Returns the addresses of all members that have one.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn addresses_of(
+        &self,
+        members: &crate::raft::Membership,
+    ) -> Result<Vec<PeerName>, StartError> {
+        let cluster_state = self.cluster_state()?;
+        // A founder that is still alone is not in the directory yet.
+        let address_of = |node| {
+            let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
+            listed.or_else(|| Some(&cluster_state.metadata().node(node)?.address)).cloned()
+        };
+        Ok(members.members().filter_map(address_of).collect())
+    }
+
     /// Returns the index at which the log continues, if a forced recovery waits for the next start.
     #[must_use]
     #[doc(hidden)]

@@ -115,13 +115,7 @@ impl<R: Read> Backup<R> {
     /// Returns the addresses of all members in the backup.
     #[cfg(feature = "config-base")]
     pub(crate) fn member_addresses(&self) -> Result<Vec<PeerName>, StartError> {
-        let (members, cluster_state) = (self.survivor()?.members, self.durable().cluster_state()?);
-        // A founder that is still alone is not in the directory yet.
-        let address_of = |node| {
-            let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
-            listed.or_else(|| Some(&cluster_state.metadata().node(node)?.address)).cloned()
-        };
-        Ok(members.members().filter_map(address_of).collect())
+        self.durable().addresses_of(&self.survivor()?.members)
     }
 
     /// Reads the whole backup, and checks its checksums.
