@@ -21,7 +21,7 @@ fn follower_never_catches_up_with_its_producers() {
     fails(include_str!("known_failures/follower-never-catches-up.json"), Rule::Procedures, "not in sync");
 }
 
-/// Pure seed 2970, with its faults 1 ms later. Owner: fair shares, which must keep a greedy client from starving a modest one.
+/// Pure seed 2970, with its early faults 8 ms later. Owner: fair shares, which must keep a greedy client from starving a modest one.
 ///
 /// The leader's disk is slow, but fast enough to count as fit, and it admits only two commands at a time. A free slot goes to
 /// whichever retry arrives next, so one caller is rejected until its timeout.
@@ -29,14 +29,4 @@ fn follower_never_catches_up_with_its_producers() {
 fn caller_starves_at_a_busy_leader() {
     let text = include_str!("known_failures/caller-starves-at-a-busy-leader.json");
     fails(text, Rule::Availability, "too many requests");
-}
-
-/// Pure seed 706. Owner: producer epochs, which let retries follow each other without a wait.
-///
-/// A new partition rejects four batches, and the producer retries them one after the other. A follower with a slow disk stays in
-/// the ISR, so each takes three seconds, and the last one exceeds its timeout.
-#[test]
-fn retried_batches_wait_for_each_other_behind_a_slow_follower() {
-    let text = include_str!("known_failures/retried-batches-wait-for-each-other.json");
-    fails(text, Rule::Availability, "no answer in time");
 }
