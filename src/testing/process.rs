@@ -59,7 +59,7 @@ impl Process {
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
-        let operator = OperatorSource::Given(cluster.credentials(Caller::Operator)?);
+        let operator = OperatorSource::Given(Box::new(cluster.credentials(Caller::Operator)?));
         let directory = Some(Arc::clone(&cluster.directory));
         let node = RaftNode::launch(settings, operator, directory, state_machine, OnEvent(|_| ()))
             .map_err(|error| TestClusterError::Node { id, error })?;

@@ -20,7 +20,7 @@ pub(crate) enum OperatorSource {
     /// The CA of this process issues it.
     Development,
     /// A test supplies it.
-    Given(Credentials),
+    Given(Box<Credentials>),
     #[cfg(feature = "config-base")]
     Files(crate::quic::CredentialFiles),
 }
@@ -77,7 +77,7 @@ impl Clients {
     pub(super) async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
         let find: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> = match &self.operator {
             OperatorSource::None => return Err(RaftNodeError::NoOperator),
-            OperatorSource::Given(credentials) => return Ok(credentials.clone()),
+            OperatorSource::Given(credentials) => return Ok(Credentials::clone(credentials)),
             OperatorSource::Development => {
                 let cluster = self.own.credentials().identity().cluster.clone();
                 Box::new(

@@ -199,9 +199,12 @@ impl RaftNode {
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
-        RaftNode::assemble(settings, OperatorSource::Given(operator), None, |settings, tether, own| {
-            settings.launch(parts, Ok, spawn, tether, state_machine, (observer, own))
-        })
+        RaftNode::assemble(
+            settings,
+            OperatorSource::Given(Box::new(operator)),
+            None,
+            |settings, tether, own| settings.launch(parts, Ok, spawn, tether, state_machine, (observer, own)),
+        )
     }
 
     /// Opens the client of a node, lets `start` start the node, and connects the two.
