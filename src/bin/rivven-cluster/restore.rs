@@ -23,7 +23,7 @@ use crate::{file, join, values};
 /// and its data. With the file of a manually configured node, it restores only the data.
 ///
 /// The node becomes the only voter, and supersedes the cluster of the backup. So the command refuses while a member of the backup
-/// answers, unless --independent is given. It shows what may be lost, and asks for confirmation.
+/// answers, unless --independent is given with an address that no member has. It shows what may be lost, and asks for confirmation.
 ///
 /// After a restore has failed, a node without data does not start, because it would bootstrap an empty cluster. Repeat the restore,
 /// or use --abandon. A data directory that has data is never changed.

@@ -73,7 +73,7 @@ pub(crate) enum PeerMessage {
     },
     Beat(Box<Heartbeat>),
     Alterations(Vec<Alteration>),
-    /// Tells the controller of partitions that lack replicas, and of which the sender has damaged records.
+    /// Reports the sender's partitions that have damaged records and too few replicas to the controller.
     Damaged(BTreeSet<PartitionId>),
     Replicas(Traffic),
     Repair(RepairMessage),

@@ -159,7 +159,7 @@ impl Client {
         })
     }
 
-    /// Reads the metadata. Returns `None` during an outage, which a denial is not.
+    /// Reads the metadata. Returns `None` during an outage, and an error if access is denied.
     async fn metadata_unless_down(&self) -> Result<Option<Metadata>, ClientError> {
         match self.metadata().await {
             Err(error @ ClientError::Rejected(Rejection::Denied(_) | Rejection::Forbidden)) => Err(error),

@@ -74,7 +74,7 @@ impl Rank {
 
     fn to_ask(request: &NodeRequest) -> Rank {
         match request {
-            // An independent copy of a cluster has removed its members, and must not tell them so.
+            // To an independent restore, the nodes of production are removed members. Their commands must still recognize it.
             NodeRequest::Lineage => Rank::Removed,
             NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
