@@ -91,8 +91,8 @@ fn founding_node_without_peers_is_readmitted_after_disk_corruption() {
     let mut nodes = Nodes::founded_by_one();
     nodes.kill(1);
     let log = std::fs::File::options().write(true).open(nodes.data(1).join("log-0000000000000001"));
-    // In the middle of the first record, behind the header of 4096 bytes.
-    log.and_then(|log| log.write_all_at(b"damage", 4110)).expect("it is ours");
+    // The body of the first record follows the headers of the segment and of the record. Headers can be corrected.
+    log.and_then(|log| log.write_all_at(b"damage", 4096 + 24)).expect("it is ours");
     nodes.run(1);
     let back = nodes.until_status(1, |status| voters(status).contains(&1));
     assert!(back["formation"]["Joined"].is_object(), "{back:#}");

@@ -47,17 +47,25 @@ fn a_stopped_one_is_described_and_sound(nodes: &Nodes) {
     assert!(text(&stranger.stderr).contains("another node"), "{}", text(&stranger.stderr));
 }
 
-/// Changes one byte in the middle of the written data, and restores it afterwards.
+/// Flips a bit in the header and in the body of the first record, and restores each afterwards.
+///
+/// The lengths of the records depend on the timing of the nodes, so no later byte has a known meaning.
 fn damage_is_named(nodes: &Nodes) {
+    const RECORD: u64 = 4096;
+    const BODY: u64 = RECORD + 24;
     let first = nodes.data(1).join("log-0000000000000001");
     let file = std::fs::File::options().read(true).write(true).open(first).expect("a segment");
-    // The first record follows the header of 4096 bytes.
-    let (mut byte, at) = ([0], 4200);
-    file.read_exact_at(&mut byte, at).expect("it is long");
-    file.write_all_at(&[byte[0] ^ 1], at).expect("it is ours");
-    let (done, _, why) = nodes.offline("verify", 1, &[]);
-    assert!(!done && why.contains("is damaged: log-0000000000000001"), "{why}");
-    file.write_all_at(&byte, at).expect("it is ours");
+    for (at, finding) in [
+        (RECORD, "the header at byte 4096 of log-0000000000000001 is damaged; it is corrected"),
+        (BODY, "is damaged: log-0000000000000001"),
+    ] {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, at).expect("it is long");
+        file.write_all_at(&[byte[0] ^ 1], at).expect("it is ours");
+        let (done, _, why) = nodes.offline("verify", 1, &[]);
+        assert!(!done && why.contains(finding), "{why}");
+        file.write_all_at(&byte, at).expect("it is ours");
+    }
     let (done, _, why) = nodes.offline("verify", 1, &[]);
     assert!(done, "{why}");
 }
