@@ -21,12 +21,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [format, quick, processes, seeds, lint, simulations, sweeps, canaries, package, chapter]
+        stage: [format, quick, processes, seeds, lint, endurance, simulations, rustdoc, sweeps, canaries, package, chapter]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - if: matrix.stage != 'processes'
+      - if: matrix.stage != 'processes' && matrix.stage != 'endurance'
         run: bash .ci/run ${{ matrix.stage }}
       # The tests with separate hosts create network namespaces.
-      - if: matrix.stage == 'processes'
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run processes
+      - if: matrix.stage == 'processes' || matrix.stage == 'endurance'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run ${{ matrix.stage }}

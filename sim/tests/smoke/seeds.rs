@@ -1,4 +1,4 @@
-//! A few seeds of both cluster worlds and of the fastest component worlds. `.ci/run sweeps` covers all worlds.
+//! A few seeds of the pure world and of the fastest component worlds. `.ci/run sweeps` covers all worlds.
 
 use crate::sim;
 
@@ -11,11 +11,6 @@ fn assert_passes(command: &[&str], seeds: &str) {
 fn short_seeds_of_the_pure_world_pass() {
     // These are short runs. Those on trial are too slow without optimization.
     assert_passes(&["sweep", "--from", "13"], "3");
-}
-
-#[test]
-fn first_seed_of_the_turmoil_world_passes() {
-    assert_passes(&["sweep", "--world", "turmoil"], "1");
 }
 
 #[test]

@@ -67,17 +67,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_coverage_marks_are_hit_and_invariants_hold() {
-        let mut marks = Counts::default();
-        for seed in 1..=400 {
-            let outcome = Stores.play(seed, false);
-            assert_eq!(outcome.violation, None, "seed {seed}");
-            marks.absorb(&outcome.marks);
-        }
-        assert!(marks.iter().all(|(_, count)| count > 0), "{marks:?}");
-    }
-
-    #[test]
     fn runs_are_deterministic() {
         for seed in 1..=10 {
             assert_eq!(Stores.play(seed, false), Stores.play(seed, false));
