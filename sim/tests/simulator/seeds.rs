@@ -310,6 +310,17 @@ fn pure_seed_99_keeps_conservation() {
     );
 }
 
+/// A copy of the state came too late for its snapshot, and the node announced a job to free it. A replay has no such copy, so
+/// it omitted the job and differed from the flight recording.
+///
+/// Detected by `replay`.
+#[test]
+fn pure_seed_122_keeps_replay() {
+    passes(
+        r#"{"format":1,"seed":122,"world":"pure","shape":{"nodes":5,"newcomers":0,"replace_after":0,"gossip_period":0,"beat_interval":100,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"lease_reads":true,"program":"ledger-upgrade","offloads":true,"on_disk":{"journal_bytes":2000,"transfer_rate":1073741824},"stall_micros":5000,"record_bytes_max":3000,"records_flights":true,"uses_node_machine":true,"trial":"lasting","pace":4,"is_monitored":true,"has_priorities":true,"knobs":{"batch-bytes":200,"unsynced-bytes":60000},"clients":2,"election_min":320,"election_max":656,"heartbeat":60,"proposals_max":2,"append_bytes_max":1,"appends_in_flight_max":4,"snapshot_entries":30,"retained_entries":100,"snapshot_part_bytes":100,"think":[0,100],"patience":1277,"shared_keys":1,"value_bytes_max":1000,"message_micros":[1000,1500],"write_micros":[500,600],"slow_write_in":25,"slow_write":100,"store":"segments","faults_until":14120,"quorum_until":54610,"work_until":65836,"ends":80836,"ends_early":true},"faults":[{"id":2,"begins":2119,"ends":4731,"fault":{"mtu-black-hole":{"bytes":289,"node":1}}},{"id":3,"begins":2353,"ends":5367,"fault":{"wrong-program":{"node":3}}},{"id":4,"begins":2893,"ends":5798,"fault":{"clog":{"from":1,"to":2}}},{"id":5,"begins":3194,"ends":6677,"fault":{"one-way":{"from":2,"to":4}}},{"id":6,"begins":3253,"ends":4971,"fault":"ring"},{"id":7,"begins":3713,"ends":6714,"fault":{"partition":{"island":[5]}}},{"id":10,"begins":4848,"ends":7505,"fault":{"flapping":{"first":1,"second":4,"period":196}}},{"id":11,"begins":5555,"ends":7505,"fault":{"full-disk":{"node":4}}},{"id":13,"begins":6451,"ends":7505,"fault":{"mtu-black-hole":{"bytes":217,"node":1}}},{"id":14,"begins":7240,"ends":7505,"fault":{"unreachable":{"node":3}}},{"id":2000,"begins":6031,"ends":8119,"fault":"poison"},{"id":5000,"begins":2001,"ends":8119,"fault":{"strike":{"transition":"snapshot","step":0,"victim":"leader"}}},{"id":5001,"begins":2722,"ends":8119,"fault":{"strike":{"transition":"snapshot","step":2,"victim":"message"}}},{"id":5002,"begins":2944,"ends":8119,"fault":{"strike":{"transition":"transfer","step":11,"victim":"message"}}},{"id":5003,"begins":3466,"ends":8119,"fault":{"strike":{"transition":"fetch","step":10,"victim":"message"}}},{"id":4000,"begins":10120,"ends":54610,"fault":{"disk-fills":{"node":4}}},{"id":4001,"begins":9120,"ends":10020,"fault":{"hand-over":{"node":4}}},{"id":4002,"begins":13120,"ends":14020,"fault":{"hand-over":{"node":4}}},{"id":4003,"begins":10120,"ends":54610,"fault":{"pause":{"node":3}}},{"id":4004,"begins":9120,"ends":10020,"fault":{"hand-over":{"node":3}}},{"id":4005,"begins":13120,"ends":14020,"fault":{"hand-over":{"node":3}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

@@ -165,9 +165,13 @@ impl<S: StateMachine> Host<S> {
         }
     }
 
-    /// Takes the results that the node has not used.
-    pub(in crate::node) fn take_leftovers(&mut self) -> Results {
-        core::mem::take(&mut self.results)
+    pub(in crate::node) fn drop_unused_results(&mut self) {
+        self.results = Results::default();
+    }
+
+    /// Takes the copy of the state that the last task has made.
+    pub(in crate::node) fn take_copy(&mut self) -> Option<calls::Copy> {
+        self.results.copy.take()
     }
 
     pub(in crate::node) fn change(
@@ -251,7 +255,7 @@ impl<S: StateMachine> Host<S> {
     }
 
     pub(in crate::node) fn freeze(&mut self) -> calls::Copy {
-        self.results.copy.take().unwrap_or_else(|| calls::freeze(self.get()))
+        self.take_copy().unwrap_or_else(|| calls::freeze(self.get()))
     }
 
     /// Takes the function that hashes the rows on disk, as they were at the last audit.

@@ -50,13 +50,6 @@ pub(in crate::node) struct Results {
     pub(super) restored: Option<Result<ClusterState, Unrestored>>,
 }
 
-impl Results {
-    /// Returns the length of a state that would be as expensive to drop.
-    pub(in crate::node) fn weight(&self) -> u64 {
-        if self.copy.is_some() { u64::MAX } else { 0 }
-    }
-}
-
 impl ExecutorTask {
     /// Carries the task out. It asks `continues` before each entry or read-only call but the first, and returns their number.
     pub(in crate::node) fn run(

@@ -201,9 +201,7 @@ impl<S: StateMachine> Node<S> {
         let Some((kind, took)) = self.state.executor.end(self.cx.now) else { return };
         self.host.take_back();
         self.complete(kind, count, took);
-        // A copy of the state that came too late may be its last owner.
-        let leftovers = self.host.take_leftovers();
-        self.cx.discard(leftovers.weight(), leftovers);
+        self.host.drop_unused_results();
     }
 
     fn complete(&mut self, kind: TaskKind, count: usize, took: Duration) {
@@ -226,7 +224,12 @@ impl<S: StateMachine> Node<S> {
                 let (copy, rows) = (self.host.freeze(), self.host.take_row_hasher());
                 self.state.audits.begin(&mut self.cx, copy, rows);
             }
-            TaskKind::Freeze => self.build_snapshot_if_due(),
+            TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
+            TaskKind::Freeze => {
+                // The copy came too late, and may be the last owner of a large state. A replay has none, but needs the same job.
+                let copy = self.host.take_copy();
+                self.cx.discard(u64::MAX, copy);
+            }
             TaskKind::Restore => self.restore_received(None),
         }
     }

@@ -20,15 +20,17 @@ use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Sna
 impl<S: StateMachine> Node<S> {
     /// Begins a snapshot if one is due. With an executor, that waits until it is idle.
     pub(in crate::node) fn consider_snapshot(&mut self) {
-        if !self.cx.is_offloaded {
-            self.build_snapshot_if_due();
+        if !self.cx.is_offloaded && self.is_snapshot_due() {
+            self.build_snapshot();
         }
     }
 
-    pub(super) fn build_snapshot_if_due(&mut self) {
-        if self.halted.is_none() && self.state.snapshots.is_due(&self.cx) {
-            self.state.snapshots.build(&mut self.cx, self.host.freeze());
-        }
+    pub(super) fn is_snapshot_due(&self) -> bool {
+        self.halted.is_none() && self.state.snapshots.is_due(&self.cx)
+    }
+
+    pub(super) fn build_snapshot(&mut self) {
+        self.state.snapshots.build(&mut self.cx, self.host.freeze());
     }
 
     pub(super) fn want_snapshot(&mut self) {
