@@ -35,9 +35,10 @@ fn first_seed_of_the_turmoil_world_passes() {
 
 #[test]
 fn stores_keep_their_invariants_and_hit_every_mark() {
-    // From 500 seeds on, a mark that is never hit fails the run.
     let (code, text, _) = sim(&["stores", "--seeds", "500"]);
     assert!(code == Some(0) && text.contains("500 seeds in") && text.contains("no violation"), "{text}");
+    let hits: Vec<u64> = text.lines().filter_map(|line| line.get(..12)?.trim().parse().ok()).collect();
+    assert!(!hits.is_empty() && !hits.contains(&0), "{text}");
 }
 
 #[test]
