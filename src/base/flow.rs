@@ -9,14 +9,17 @@
 //! # The idea
 //!
 //! Each sender keeps one [`Window`] for each peer, which all partitions share. It allows as many bytes in flight as the peer has
-//! acknowledged in the last second. While the link has spare capacity, the window doubles with each round trip. On a saturated
-//! link, the queue is about one second long.
+//! acknowledged in the last *period*. While the link has spare capacity, the window doubles with each round trip. On a saturated
+//! link, the data in flight takes one period. That is a second between nodes, whose acknowledgements wait for a disk. A client
+//! uses its shortest round trip plus 350 ms, which bounds the delay of a quiet partition. What does not fit into the window waits in
+//! a [fair queue](super::fair).
 //!
 //! No timer ever repeats data. A client sends it again only after it has lost its connection or the leader. Nodes may drop
 //! messages, so a node that gets no answer sends a small *probe* behind the data. The echo of the probe shows whether the data
 //! was lost.
 //!
-//! Congestion control is left to QUIC, which also sends heartbeats and Raft entries ahead of bulk data.
+//! Congestion control is left to QUIC, which also keeps the queues of routers short, and sends heartbeats and Raft entries ahead
+//! of bulk data.
 
 use core::time::Duration;
 
@@ -31,8 +34,10 @@ const BYTES_MIN: usize = 256 * 1024;
 pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Number of pieces in a window. The link stays busy with the others while one is acknowledged.
 pub(crate) const PIECES: usize = 8;
-/// Time over which acknowledgements are counted.
-const PERIOD: Duration = Duration::from_secs(1);
+/// Longest time over which acknowledgements are counted.
+const PERIOD_MAX: Duration = Duration::from_secs(1);
+/// Time that a period has beyond a known round trip. It exceeds the queue that a competing flow usually builds.
+const QUEUE: Duration = Duration::from_millis(350);
 
 /// The number of bytes that may be in flight to or from one peer.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -43,17 +48,37 @@ pub(crate) struct Window {
     current: usize,
     /// Bytes acknowledged per period before that.
     previous: usize,
+    /// Shortest round trip, if the sender measures it.
+    round_trip: Option<Duration>,
 }
 
 impl Window {
     /// Counts bytes that have arrived.
     pub(crate) fn acknowledge(&mut self, now: Instant, bytes: usize) {
         let elapsed = now.saturating_since(self.began);
-        if elapsed >= PERIOD {
-            let rate = u128::try_from(self.current).unwrap_or(0) * PERIOD.as_millis() / elapsed.as_millis();
-            *self = Window { began: now, current: 0, previous: usize::try_from(rate).unwrap_or(usize::MAX) };
+        let period = self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUE));
+        if elapsed >= period {
+            let rate = u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
+            *self = Window {
+                began: now,
+                current: 0,
+                previous: usize::try_from(rate).unwrap_or(usize::MAX),
+                ..*self
+            };
         }
         self.current = self.current.saturating_add(bytes);
+    }
+
+    /// Notes the time from a request to its reply.
+    #[cfg(any(test, feature = "quic-base"))]
+    pub(crate) fn note_round_trip(&mut self, took: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
+    }
+
+    /// Returns the shortest round trip, or zero.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip.unwrap_or_default()
     }
 
     /// Returns the size of the window in bytes.
@@ -88,6 +113,16 @@ mod tests {
         assert!((BYTES_MIN..=BYTES_MIN + 25_000).contains(&settled_on(25_000).limit()));
         assert!((2_500_000..=BYTES_MIN + 2_500_000).contains(&settled_on(2_500_000).limit()));
         assert_eq!(settled_on(25_000_000).limit(), BYTES_MAX);
+    }
+
+    #[test]
+    fn window_with_a_known_round_trip_holds_a_shorter_queue() {
+        let mut window = settled_on(2_500_000);
+        window.note_round_trip(Duration::from_millis(50));
+        for step in 1..=100 {
+            window.acknowledge(Instant::ORIGIN + Duration::from_millis(10_000 + 50 * step), 125_000);
+        }
+        assert!((1_000_000..=BYTES_MIN + 1_000_000).contains(&window.limit()));
     }
 
     #[test]

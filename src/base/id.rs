@@ -165,6 +165,24 @@ pub struct PartitionId {
     pub number: u32,
 }
 
+impl PartitionId {
+    /// Bit of the number that sets tombstone logs apart. No topic has that many partitions.
+    const TOMBSTONES: u32 = 1 << 31;
+
+    /// Returns the ID under which a store keeps the tombstone log of this partition.
+    pub(crate) fn tombstones(self) -> PartitionId {
+        PartitionId { number: self.number | PartitionId::TOMBSTONES, ..self }
+    }
+
+    /// Returns the partition to which this ID belongs, if it is that of a [tombstone log](crate::partition::log#tombstones).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tombstones_of(self) -> Option<PartitionId> {
+        let number = self.number.checked_sub(PartitionId::TOMBSTONES)?;
+        Some(PartitionId { number, ..self })
+    }
+}
+
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.topic, self.number)

@@ -68,6 +68,8 @@ pub enum Knob {
     WindowBytes,
     /// Questions in one exchange between a client and a node, and answers in its reply.
     ExchangeQuestions,
+    /// Bytes of records that the consumers of a manager hold for the application.
+    ReadAheadBytes,
 }
 
 impl Knob {

@@ -2,6 +2,7 @@
 
 pub mod codec;
 pub mod effort;
+pub(crate) mod fair;
 pub(crate) mod flow;
 pub mod id;
 pub mod knobs;

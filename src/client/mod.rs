@@ -29,6 +29,8 @@ mod call;
 mod channel;
 mod group;
 mod holding;
+#[cfg(feature = "quic-base")]
+mod identity;
 mod lease;
 mod machine;
 mod namespace;
@@ -68,7 +70,9 @@ pub use self::{
 };
 
 #[cfg(feature = "quic-base")]
-pub(crate) use self::channel::{Channel, Outcome};
+pub(crate) use self::channel::{Channel, Outcome, Payload};
+#[cfg(feature = "quic-base")]
+pub(crate) use self::identity::{Identity, Lane};
 #[cfg(feature = "quic-base")]
 pub(crate) use self::outcome::{check_length, decode};
 #[cfg(feature = "quic-base")]

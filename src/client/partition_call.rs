@@ -114,6 +114,18 @@ impl PartitionCall {
         self.until = self.until.max(until);
     }
 
+    /// Returns the last failure, unless an attempt may have been carried out.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn certain_failure(&self) -> Option<String> {
+        (!self.attempts.may_have_happened).then(|| self.attempts.reason())
+    }
+
+    /// Handles an attempt that was not made, because the leader would have rejected it.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn held_back(&mut self, error: &PartitionRequestError) {
+        self.attempts.failed(error.to_string(), false);
+    }
+
     /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.
     ///
     /// Returns the final error, or `None` if the client should retry after a backoff.

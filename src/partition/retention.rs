@@ -30,6 +30,7 @@
 //! the [retry window](Keep::retries_within) of its producer has passed.
 
 use core::fmt;
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -97,7 +98,7 @@ struct Chunk {
     /// Offset after its last record.
     end: Offset,
     bytes: u64,
-    /// Timestamp of its first batch.
+    /// Timestamp of its first batch. If the next timestamp is lower, it is that of its last batch.
     began: WallSeconds,
     /// Time at which its last record was written, if known.
     latest: WallSeconds,
@@ -122,13 +123,14 @@ impl Chunks {
         let contradicted_by = self.contradiction(time);
         let (bytes, began, latest) = (u64::from(length), time, written);
         let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
+        let falls = time < self.last;
         self.note_times(&new);
         self.bytes += bytes;
         let most = share(self.bytes, SMALL_BYTES);
         let span = share(self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0).into(), STEP.into());
         let joins = |last: &&mut Chunk| {
             let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
-            last.bytes + bytes <= most && is_near && last.contradicted_by == contradicted_by
+            last.bytes + bytes <= most && is_near && !falls && last.contradicted_by == contradicted_by
         };
         match self.all.back_mut().filter(joins) {
             Some(last) => {
@@ -156,6 +158,11 @@ impl Chunks {
 
     /// Takes the times of a chunk that follows all others.
     fn note_times(&mut self, next: &Chunk) {
+        if next.began < self.last
+            && let Some(peak) = self.all.iter_mut().rfind(|chunk| chunk.began != WallSeconds::UNKNOWN)
+        {
+            peak.began = self.last;
+        }
         if next.began != WallSeconds::UNKNOWN {
             self.newest = self.newest.max(next.began);
             self.last = next.began;
@@ -218,6 +225,25 @@ impl Chunks {
     /// Returns the timestamp of the last batch that has one.
     pub(crate) fn last(&self) -> WallSeconds {
         self.last
+    }
+
+    /// Returns a part of the log in which timestamps do not fall. The first batch that may have been written at or after `time`
+    /// is in that part, or follows it.
+    ///
+    /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
+    pub(crate) fn search(&self, time: WallSeconds) -> Range<Offset> {
+        let (mut part, mut highest) = (Offset::default()..Offset::default(), WallSeconds::default());
+        for chunk in self.all.iter().filter(|chunk| chunk.began != WallSeconds::UNKNOWN) {
+            if time <= chunk.began {
+                let continues = part.end == chunk.first || chunk.first == self.all[0].first;
+                return part.start..if continues { chunk.end } else { part.end };
+            }
+            if highest <= chunk.began {
+                part = chunk.first..chunk.end;
+                highest = chunk.began;
+            }
+        }
+        part
     }
 
     /// Returns the size of the log's records in bytes, as far as it is known.
@@ -327,6 +353,7 @@ impl Keep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::primitives::to_usize;
 
     const FOR_EVER: Retention = Retention { bytes: None, seconds: None };
     const NOW: Instant = Instant::from_nanos(1000);
@@ -445,6 +472,20 @@ mod tests {
         assert_eq!(begin(&chunks, hour, 94_000), Some(1));
         chunks.trim(Offset::new(1));
         assert_eq!(begin(&chunks, hour, 94_000), None);
+    }
+
+    #[test]
+    fn search_skips_nothing_where_timestamps_fall() {
+        let times: Vec<u32> = (5000..5400).chain(4000..4100).chain([u32::MAX]).chain(5500..5600).collect();
+        let chunks = stamped(&times);
+        let found = |time: u32| {
+            let part = chunks.search(WallSeconds(time));
+            let (start, end) = (to_usize(part.start.value()), to_usize(part.end.value()));
+            start + times[start..end].partition_point(|own| *own < time)
+        };
+        assert_eq!([0, 4050, 5000].map(found), [0; 3]);
+        assert!((5001..5400).all(|time| found(time) == to_usize(time - 5000)));
+        assert_eq!([5400, 5500, 5501, 5600].map(found), [400, 400, 502, 601]);
     }
 
     #[test]

@@ -51,6 +51,8 @@ mod tls;
 pub use self::client::access::AccessError;
 pub use self::client::backup::OnlineBackupError;
 #[doc(hidden)]
+pub use self::client::budget::{MemoryShare, Reservation};
+#[doc(hidden)]
 pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
 #[doc(hidden)]
 pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions};

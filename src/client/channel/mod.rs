@@ -1,17 +1,21 @@
 //! The client's side of the [exchanges](crate::partition::replicas::exchange) with one node, in one direction.
 //!
-//! A channel queues the questions of all partitions, and sends them as its [window](crate::base::flow) allows. For producers, the
-//! window counts the bytes of the exchanges that the node has not replied to. For consumers, it counts the bytes that those
+//! A channel [queues](crate::base::fair) the questions of all partitions, and sends them as its [window](crate::base::flow) allows.
+//! For producers, the window counts the bytes of the exchanges that the node has not replied to. For consumers, it counts the bytes that those
 //! exchanges grant.
 //!
 //! A question is sent once. It ends with its answer, or when the session is lost, but never because time has passed.
 
+mod payload;
+
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
+pub(crate) use self::payload::Payload;
 use super::call::Failure;
+use crate::base::fair::{FairQueue, Turn};
 use crate::base::flow::{PIECES, Window};
-use crate::base::id::ClusterId;
+use crate::base::id::{ClusterId, PartitionId};
 use crate::base::primitives::saturating_u32;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
@@ -46,8 +50,9 @@ pub(crate) struct Channel {
     mailbox: Option<MailboxId>,
     /// Last tag of a question, or number of an exchange.
     last: u64,
-    /// Questions that are not sent yet, by their tags.
-    queued: BTreeMap<u64, Addressed>,
+    /// Questions that are not sent yet, and their places by their tags.
+    queued: FairQueue<PartitionId, Queued>,
+    turns: BTreeMap<u64, Turn>,
     /// Questions that were sent and have no answer.
     open: BTreeMap<u64, Open>,
     /// Number of the urgent ones among them.
@@ -60,10 +65,21 @@ pub(crate) struct Channel {
     replied_bytes: usize,
     /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
     is_behind: bool,
-    /// Shortest time that an exchange has taken.
-    round_trip: Option<Duration>,
     polls_at: Instant,
     outcomes: VecDeque<(u64, Outcome)>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    tag: u64,
+    addressed: Addressed,
+    payload: Option<Payload>,
+}
+
+impl Queued {
+    fn bytes(&self) -> usize {
+        self.payload.as_ref().map_or(0, Payload::bytes)
+    }
 }
 
 #[derive(Debug)]
@@ -91,7 +107,8 @@ impl Channel {
             sessions,
             mailbox: None,
             last: 0,
-            queued: BTreeMap::new(),
+            queued: FairQueue::default(),
+            turns: BTreeMap::new(),
             open: BTreeMap::new(),
             urgent: 0,
             backlog: 0,
@@ -99,24 +116,43 @@ impl Channel {
             window: Window::default(),
             replied_bytes: 0,
             is_behind: false,
-            round_trip: None,
             polls_at: Instant::ORIGIN,
             outcomes: VecDeque::new(),
         }
     }
 
-    /// Queues a question, and returns its tag.
-    pub(crate) fn submit(&mut self, addressed: Addressed) -> u64 {
+    /// Queues a question, and returns its tag. One that appends a batch gets its records from `payload`.
+    pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last += 1;
         self.backlog += addressed.question.backlog();
-        self.queued.insert(self.last, addressed);
+        let queued = Queued { tag: self.last, addressed, payload };
+        self.turns.insert(self.last, self.queued.push(queued.addressed.partition, queued.bytes(), queued));
         self.last
+    }
+
+    /// Returns whether a question waits to be sent.
+    pub(crate) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Returns the records of a batch, if it is not sent yet.
+    pub(crate) fn unsent_payload(&mut self, tag: u64) -> Option<&mut Payload> {
+        self.queued.get_mut(*self.turns.get(&tag)?)?.payload.as_mut()
     }
 
     /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
     pub(crate) fn withdraw(&mut self, tag: u64) -> bool {
         self.close(tag);
-        self.queued.remove(&tag).map(|unsent| self.backlog -= unsent.question.backlog()).is_some()
+        let unsent = self.turns.remove(&tag).and_then(|turn| self.queued.remove(turn));
+        unsent.map(|unsent| self.backlog -= unsent.addressed.question.backlog()).is_some()
+    }
+
+    /// Fails the questions that are not sent yet, because the node cannot be reached.
+    pub(crate) fn fail_queued(&mut self, failure: &Failure) {
+        while let Some(tag) = self.turns.keys().next().copied() {
+            self.withdraw(tag);
+            self.outcomes.push_back((tag, (None, Err(failure.clone()))));
+        }
     }
 
     /// Removes an open question, and returns whether there was one.
@@ -129,7 +165,7 @@ impl Channel {
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
-        let millis = usize::try_from(self.round_trip.unwrap_or_default().as_millis()).unwrap_or(usize::MAX);
+        let millis = usize::try_from(self.window.round_trip().as_millis()).unwrap_or(usize::MAX);
         match self.direction {
             Direction::Write => self.window.limit(),
             Direction::Read => {
@@ -162,24 +198,23 @@ impl Channel {
         self.last += 1;
         let (call, mut questions, mut bytes) = (self.last, Vec::new(), 0);
         while questions.len() < questions_max()
-            && let Some(first) = self.queued.first_entry()
+            && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= piece)
         {
-            let question = &first.get().question;
-            let length = question.produce().map_or(0, |produce| produce.records.len());
-            if bytes > 0 && bytes + length > piece {
-                break;
+            bytes += next.bytes();
+            let Queued { tag, mut addressed, payload } = next;
+            if let Some(payload) = payload {
+                payload.fill(&mut addressed.question);
             }
-            bytes += length;
-            self.urgent += usize::from(question.is_urgent());
-            self.open.insert(
-                *first.key(),
-                Open { call, is_urgent: question.is_urgent(), backlog: question.backlog() },
-            );
-            questions.push(first.remove_entry());
+            let (is_urgent, backlog) = (addressed.question.is_urgent(), addressed.question.backlog());
+            self.urgent += usize::from(is_urgent);
+            self.turns.remove(&tag);
+            self.open.insert(tag, Open { call, is_urgent, backlog });
+            questions.push((tag, addressed));
         }
+        let has_batch = questions.iter().any(|(_, it)| it.question.produce().is_some());
         let (session, has_questions) = (self.session, !questions.is_empty());
         self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
-        let wait = if bytes > 0 { WRITE_WAIT } else { IDLE_WAIT };
+        let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(piece), wait, questions };
         Some((call, Request::of_exchange(self.direction, &exchange)))
     }
@@ -222,8 +257,7 @@ impl Channel {
         call: &Call,
         Exchanged { cluster, mailbox, answers }: Exchanged,
     ) {
-        let took = now.saturating_since(call.began);
-        self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
+        self.window.note_round_trip(now.saturating_since(call.began));
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
         if bytes > 0 {

@@ -4,6 +4,7 @@ use super::*;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
 use crate::base::rng::Seed;
 use crate::base::time::WallSeconds;
+use crate::partition::records::OpaqueBatch;
 use crate::partition::replica::io::{Acks, Batch};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
@@ -14,7 +15,9 @@ fn channel(direction: Direction, questions: u32, request: &PartitionRequest) -> 
     let mut channel = Channel::new(direction, Seed::new(1).stream("sessions", 0));
     for number in 0..questions {
         let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number }, LeaderEpoch::new(1));
-        channel.submit(Addressed { partition, epoch, question: Question::Plain(request.clone()) });
+        let payload = (direction == Direction::Write)
+            .then(|| Payload::Opaque(OpaqueBatch::new(1, 1, vec![0; 100_000])));
+        channel.submit(Addressed { partition, epoch, question: Question::Plain(request.clone()) }, payload);
     }
     channel
 }
@@ -86,8 +89,8 @@ fn one_short_reply_after_a_long_one_does_not_add_polls() {
 
 #[test]
 fn batches_of_all_partitions_share_one_window() {
-    let records = vec![0; 100_000].into();
-    let produce = Produce { acks: Acks::All, timeout: IDLE_WAIT, count: 1, stamp: None, records };
+    let produce =
+        Produce { acks: Acks::All, timeout: IDLE_WAIT, count: 1, stamp: None, records: Default::default() };
     let mut channel = channel(Direction::Write, 64, &PartitionRequest::Produce(produce));
     let first = sent(&mut channel);
     assert_eq!(first.len(), 3);

@@ -69,7 +69,7 @@ impl Request {
         epoch: LeaderEpoch,
         question: Question,
     ) -> Request {
-        let direction = if question.produce().is_some() { Direction::Write } else { Direction::Read };
+        let direction = if question.is_of_producer() { Direction::Write } else { Direction::Read };
         let questions = vec![(1, Addressed { partition, epoch, question })];
         let exchange = Exchange { session, bytes: 1 << 20, wait: Duration::from_secs(1), questions };
         Request::of_exchange(direction, &exchange)

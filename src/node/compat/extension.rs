@@ -17,6 +17,7 @@ use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::Greeting;
+use crate::partition::replicas::traffic::Restart;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
 const LISTING: u32 = 3;
@@ -32,6 +33,7 @@ const GREETING: u32 = 65;
 const SUPERSEDED: u32 = 66;
 const STAMP: u32 = 67;
 const DAMAGED: u32 = 68;
+const RESTART: u32 = 69;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -48,6 +50,7 @@ pub(super) enum Extension {
     Superseded(Lineage),
     Stamp(Lineage),
     Damaged(BTreeSet<PartitionId>),
+    Restart(Restart),
     OlderCluster {
         node: NodeId,
         is_final: bool,
@@ -70,6 +73,7 @@ impl Extension {
             Extension::Superseded(by) => control(SUPERSEDED, by),
             Extension::Stamp(lineage) => control(STAMP, lineage),
             Extension::Damaged(partitions) => control(DAMAGED, partitions),
+            Extension::Restart(restart) => control(RESTART, restart),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -89,6 +93,7 @@ impl Extension {
                 GREETING => Extension::Greeting(take(&mut entry)?),
                 SUPERSEDED => Extension::Superseded(take(&mut entry)?),
                 STAMP => Extension::Stamp(take(&mut entry)?),
+                RESTART => Extension::Restart(take(&mut entry)?),
                 DAMAGED => Extension::Damaged(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }

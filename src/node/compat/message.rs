@@ -12,6 +12,7 @@ use crate::cluster_state::session::Proposal;
 use crate::node::protocol::message::{Introduction, PeerMessage, Probe, StateMessage};
 use crate::node::protocol::request::Submitted;
 use crate::node::{CallId, Message, Reply, SnapshotMessage, SnapshotMeta};
+use crate::partition::replicas::traffic::Traffic;
 use crate::raft::{Content, Entry, Membership, Position};
 
 /// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
@@ -86,6 +87,9 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Dismissed { node } => Message::Dismissed { node },
         PeerMessage::Beat(beat) => Message::Beat(beat),
         PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
+        PeerMessage::Replicas(Traffic::Restart(restart)) => {
+            encode_extensions(no_call, at, [Extension::Restart(restart)])
+        }
         PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
         PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks }) => {
@@ -169,6 +173,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::Superseded(by) => PeerMessage::Superseded(by),
         Extension::Stamp(lineage) => PeerMessage::Stamp(lineage),
         Extension::Damaged(partitions) => PeerMessage::Damaged(partitions),
+        Extension::Restart(restart) => PeerMessage::Replicas(Traffic::Restart(restart)),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }

@@ -71,6 +71,7 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
     }
 }
 
+/// Returns the released form of a message. It has no room for tombstones, so a node sends those as an extension.
 pub(super) fn encode_traffic(traffic: Traffic) -> Message {
     let fetch = |probe: WindowProbe| Fetch {
         session: probe.session,
@@ -81,6 +82,7 @@ pub(super) fn encode_traffic(traffic: Traffic) -> Message {
     };
     match traffic {
         Traffic::Replication(message) => message,
+        Traffic::Restart(restart) => Message::Fetched(vec![restart.delivery()]),
         Traffic::Probe(probe) => Message::Fetch(vec![(PROBE, fetch(probe))]),
         Traffic::Echo(probe) => {
             let fetched = Fetched { fetch: fetch(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };

@@ -38,7 +38,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         // The server and the audit log go by the direction alone, so it must fit the questions.
         let is_misplaced = match direction {
             Direction::Write => exchange.deletions().next().is_some(),
-            Direction::Read => exchange.questions.iter().any(|(_, it)| it.question.produce().is_some()),
+            Direction::Read => exchange.questions.iter().any(|(_, it)| it.question.is_of_producer()),
         };
         return if is_misplaced {
             RemoteRequest::Illegal

@@ -216,6 +216,7 @@ impl ReplicaHost {
         };
         let metadata = cx.cluster_state.metadata();
         replicas.note_cluster(cx.cluster_state.id());
+        replicas.note_level(metadata.feature_level());
         if let Some(session) = session.filter(|session| replicas.session() != Some(*session)) {
             changed.extend(replicas.begin(session, metadata));
         } else if *is_replaced {

@@ -11,4 +11,5 @@ mod queue;
 pub(super) mod reads;
 pub(super) mod replies;
 pub(super) mod throttle;
+mod turns;
 pub(super) mod waiting_queries;

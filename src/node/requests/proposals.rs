@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::permissions::Authorize;
 use super::queue::Queue;
 use super::throttle::Throttle;
+use super::turns::Turns;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
@@ -30,6 +31,7 @@ const SUCCESSOR_FACTOR: u32 = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Proposals {
     pub(in crate::node) throttle: Throttle,
+    pub(in crate::node) turns: Turns,
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index, with the term in which they were appended.
     appended: BTreeMap<LogIndex, (Term, RequestId)>,

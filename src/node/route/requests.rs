@@ -173,7 +173,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Checks that this node is the leader and may append a proposal.
-    fn admit(&self, proposal: &Proposal) -> Result<(), Rejection> {
+    fn admit(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
         let limits = self.cx.config.limits;
         let Some(standing) = self.cx.standing() else { return Err(Rejection::NotFormed) };
         if proposal.command().is_some_and(Bytes::is_empty) && !self.is_renewal(proposal) {
@@ -193,7 +193,10 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
         }
-        if self.state.proposals.under_way() + self.size_checks_waiting() >= limits.proposals_max {
+        let free = limits
+            .proposals_max
+            .saturating_sub(self.state.proposals.under_way() + self.size_checks_waiting());
+        if !self.state.proposals.turns.admit(self.cx.now, free, proposal) {
             return Err(Rejection::Busy);
         }
         if proposal.command().is_some() && !self.state.binary_versions.knows_version(&self.cx) {

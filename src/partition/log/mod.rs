@@ -12,6 +12,12 @@
 //!
 //! [`Logs`] implements these rules for all logs of a store, and holds either the records or their locations on disk.
 //! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches.
+//!
+//! # Tombstones
+//!
+//! From feature level 6, a partition can have a second log, with the headers of recently deleted batches. Its partition number has
+//! the highest bit set. A store treats it like any other log, but should accept its small batches even if the disk is full, because
+//! they come with a deletion.
 
 mod summaries;
 
@@ -41,6 +47,15 @@ pub struct Change {
     pub partition: PartitionId,
     /// The change to make.
     pub what: What,
+}
+
+impl Change {
+    /// Returns whether it adds records, for which a full disk has no room.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn adds_records(&self) -> bool {
+        matches!(self.what, What::Append(_)) && self.partition.tombstones_of().is_none()
+    }
 }
 
 /// The operation of a [`Change`]. Changes to one log are applied in order.
@@ -302,6 +317,14 @@ impl<T> Logs<T> {
         };
         let (summaries, damage) = (self.summaries.clone(), self.damage.clone());
         Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries, damage }
+    }
+
+    /// Returns the logs of records, without the [tombstone logs](self#tombstones).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_tombstones(mut self) -> Logs<T> {
+        self.all.retain(|id, _| id.tombstones_of().is_none());
+        self
     }
 
     /// Returns the state of the disk space for records.

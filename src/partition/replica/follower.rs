@@ -58,14 +58,15 @@ impl Replica {
     /// Returns the leader and a fetch that only asks where the leader's log starts.
     ///
     /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
-    /// records, and counts no progress.
+    /// records, and notes only the follower's start.
     pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
         Some((leader, self.fetch_of_start(epoch)))
     }
 
     fn fetch_of_start(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        let (at, knows) = (Offset::new(u64::MAX), Default::default());
+        let start = if self.may_have_other_history() { Offset::default() } else { self.log.durable_start };
+        let (at, knows) = (Fetch::BEYOND, (Offset::default(), start));
         Fetch { session: self.session, leader_epoch, at, last_epoch: None, knows }
     }
 
@@ -161,6 +162,7 @@ impl Replica {
         self.log.start = start;
         self.log.end = start;
         self.log.durable = start;
+        self.log.durable_start = self.log.durable_start.min(start);
         self.log.truncations += 1;
         self.log.is_restarted = true;
         self.high_watermark = start;

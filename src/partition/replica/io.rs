@@ -59,9 +59,14 @@ pub struct Fetch {
     pub at: Offset,
     /// Leader epoch of the follower's last record, if it has one.
     pub last_epoch: Option<LeaderEpoch>,
-    /// High watermark and log start offset known to the follower. The leader can respond without records if its own
-    /// values are higher (KIP-1166).
+    /// High watermark known to the follower, and the durable start of its log. The leader can respond without records
+    /// if its own values are higher (KIP-1166).
     pub knows: (Offset, Offset),
+}
+
+impl Fetch {
+    /// The offset of a fetch that asks only for the start of the leader's log.
+    pub(super) const BEYOND: Offset = Offset::new(u64::MAX);
 }
 
 /// A leader's response to a fetch.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError, Stamp};
-use super::leadership::{Leader, PendingWrite, Progress};
+use super::leadership::{Leader, PendingWrite, Progress, Reported};
 use super::producers::Written;
 use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
@@ -38,12 +38,8 @@ impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
         let proposal = leader.proposal.as_ref().map(|(_, again)| *again);
         let patience = self.settings.lag_max;
-        let lagging = || self.others_in_sync().filter(|node| leader.end_of(*node) != Some(self.log.end));
-        let lags = if proposal.is_none() {
-            lagging().map(|node| leader.caught_up(node) + patience).min()
-        } else {
-            None
-        };
+        let lagging = self.others_in_sync().filter(|_| proposal.is_none());
+        let lags = lagging.filter_map(|node| Some(leader.lags_since(node, &self.log)? + patience)).min();
         let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
         [proposal, lags, gives_up].into_iter().flatten().min()
     }
@@ -98,7 +94,7 @@ impl Replica {
         };
         self.stats.led += 1;
         self.epochs.begin(epoch, self.log.end);
-        self.role = Role::Leader(Leader::new(epoch, self.log.end, now, waiting));
+        self.role = Role::Leader(Leader::new(epoch, &self.log, now, waiting));
     }
 
     /// Appends a producer's records to the log.
@@ -150,7 +146,8 @@ impl Replica {
         self.effects.push_back(Effect::Reply { request, result });
     }
 
-    fn may_produce(&self, acks: Acks) -> Result<(), ProduceError> {
+    /// Checks that this replica leads, and has the in-sync replicas that `acks` needs.
+    pub(crate) fn may_produce(&self, acks: Acks) -> Result<(), ProduceError> {
         let record = &self.view.partition;
         if !matches!(self.role, Role::Leader(_)) {
             return Err(ProduceError::NotLeader { leader: record.leader, epoch: record.leader_epoch });
@@ -172,6 +169,9 @@ impl Replica {
 
     fn answer_to(&mut self, now: Instant, from: NodeId, fetch: &Fetch) -> Result<Answer, FetchRefusal> {
         self.judge(from, fetch)?;
+        if fetch.at == Fetch::BEYOND {
+            self.note_start(now, from, fetch);
+        }
         if let Some(difference) = self.compare(fetch) {
             return Ok(difference);
         }
@@ -185,7 +185,8 @@ impl Replica {
     /// Returns whether the follower has sent a later fetch before this one arrived. Once its log matches, it only grows.
     pub(crate) fn is_overtaken(&self, from: NodeId, fetch: &Fetch) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_later = |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end;
+        let is_later =
+            |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end.offset;
         fetch.leader_epoch == leader.epoch && leader.followers.get(&from).is_some_and(is_later)
     }
 
@@ -243,18 +244,20 @@ impl Replica {
 
     fn note_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let end = self.log.end;
         let before = leader.followers.get(&from).filter(|progress| progress.session == fetch.session);
-        let caught_up = match before {
-            _ if fetch.at >= end => Some(now),
-            // The follower has everything that was there at its previous fetch. So it counts as caught up at that time.
-            Some(progress) if fetch.at >= progress.leader_end => Some(progress.fetched),
-            Some(progress) => progress.caught_up,
-            None => None,
-        };
-        let progress =
-            Progress { session: fetch.session, end: fetch.at, fetched: now, leader_end: end, caught_up };
-        leader.followers.insert(from, progress);
+        let start = Reported::next(before.map(|it| it.start), now, fetch.knows.1, self.log.start);
+        let end = Reported::next(before.map(|it| it.end), now, fetch.at, self.log.end);
+        leader.followers.insert(from, Progress { session: fetch.session, start, end });
+    }
+
+    /// Notes the start of a follower that fetches no records, if its log has matched in this epoch.
+    fn note_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if let Some(progress) = leader.followers.get_mut(&from).filter(|it| it.session == fetch.session) {
+            let start = fetch.knows.1.max(progress.start.offset);
+            progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
+            self.advance();
+        }
     }
 
     /// Proposes to add a follower to the ISR if it has caught up (KIP-497, KIP-903).
@@ -266,11 +269,12 @@ impl Replica {
         let is_there = self.view.is_active(from) && self.view.session(from) == Some(progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
-        let has_all = progress.end >= self.high_watermark && progress.end >= leader.start;
+        let has_all = progress.end.offset >= self.high_watermark.max(leader.start)
+            && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
-        let is_close = progress.end == self.log.end
-            || progress.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
+        let is_close = progress.end.offset == self.log.end
+            || progress.end.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
         if !is_free || !is_there || !has_all || !is_close {
             return;
         }
@@ -349,10 +353,8 @@ impl Replica {
 
     fn propose_isr_shrink(&mut self, now: Instant) {
         let Role::Leader(leader) = &self.role else { return };
-        let lags = |node: NodeId| {
-            let has_all = node == self.own || leader.end_of(node) == Some(self.log.end);
-            !has_all && leader.caught_up(node) + self.settings.lag_max <= now
-        };
+        let is_long = |since: Instant| since + self.settings.lag_max <= now;
+        let lags = |node: NodeId| node != self.own && leader.lags_since(node, &self.log).is_some_and(is_long);
         let in_sync = &self.view.partition.in_sync;
         let left: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
         if left.len() < in_sync.len() {
@@ -366,7 +368,7 @@ impl Replica {
     pub fn followers(&self) -> Vec<(NodeId, Offset)> {
         match &self.role {
             Role::Leader(leader) => {
-                leader.followers.iter().map(|(node, progress)| (*node, progress.end)).collect()
+                leader.followers.iter().map(|(node, progress)| (*node, progress.end.offset)).collect()
             }
             Role::Follower { .. } | Role::Idle => Vec::new(),
         }
@@ -376,18 +378,21 @@ impl Replica {
         self.view.partition.in_sync.iter().copied().filter(|node| *node != self.own)
     }
 
-    /// Advances the high watermark to the offset before which all replicas have the log that are in sync or proposed as
-    /// in sync.
+    /// Commits the records and the deletions that all replicas have which are in sync or proposed as in sync.
     pub(super) fn advance(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             return;
         }
         let counted = self.others_in_sync().chain(leader.proposed.iter().copied());
-        let mut end = self.log.durable;
+        let (mut start, mut end) = (self.log.durable_start, self.log.durable);
         for node in counted.filter(|node| *node != self.own) {
-            let Some(has) = leader.end_of(node) else { return };
-            end = end.min(has);
+            let Some(has) = leader.followers.get(&node) else { return };
+            start = start.min(has.start.offset);
+            end = end.min(has.end.offset);
+        }
+        if let Role::Leader(leader) = &mut self.role {
+            leader.committed_start = leader.committed_start.max(Some(start));
         }
         if end > self.high_watermark {
             self.high_watermark = end;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::Extent;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
 use crate::base::time::Instant;
 use crate::partition::metadata::Alteration;
@@ -14,7 +15,11 @@ pub(super) struct Leader {
     pub(super) epoch: LeaderEpoch,
     /// Offset at which the leader's epoch begins in the log.
     pub(super) start: Offset,
-    pub(super) since: Instant,
+    /// Start of the log when the epoch began.
+    inherited_start: Offset,
+    /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
+    pub(super) committed_start: Option<Offset>,
+    since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: BTreeMap<NodeId, Progress>,
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
@@ -30,13 +35,39 @@ pub(super) struct Leader {
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Progress {
     pub(super) session: NodeEpoch,
+    pub(super) start: Reported,
     /// Offset before which the follower has everything on its disk.
-    pub(super) end: Offset,
-    pub(super) fetched: Instant,
-    /// End of the leader's log at the time of that fetch.
-    pub(super) leader_end: Offset,
-    /// Time at which the follower last had everything that the leader had.
+    pub(super) end: Reported,
+}
+
+/// The start or the end of a follower's log, as it has last reported it.
+#[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
+pub(super) struct Reported {
+    pub(super) offset: Offset,
+    at: Instant,
+    /// The leader's own offset at that time.
+    leader_had: Offset,
+    /// Time at which the follower was last level with the leader.
     pub(super) caught_up: Option<Instant>,
+}
+
+impl Reported {
+    /// Returns the report that follows the one `before`.
+    pub(super) fn next(
+        before: Option<Reported>,
+        now: Instant,
+        offset: Offset,
+        leader_has: Offset,
+    ) -> Reported {
+        let caught_up = match before {
+            _ if offset >= leader_has => Some(now),
+            // The follower has everything that was there at its previous report. So it counts as caught up at that time.
+            Some(before) if offset >= before.leader_had => Some(before.at),
+            Some(before) => before.caught_up,
+            None => None,
+        };
+        Reported { offset, at: now, leader_had: leader_has, caught_up }
+    }
 }
 
 /// A producer that waits for its acknowledgment.
@@ -53,13 +84,15 @@ pub(super) struct PendingWrite {
 impl Leader {
     pub(super) fn new(
         epoch: LeaderEpoch,
-        start: Offset,
+        log: &Extent,
         since: Instant,
         waiting: VecDeque<PendingWrite>,
     ) -> Leader {
         Leader {
             epoch,
-            start,
+            start: log.end,
+            inherited_start: log.start,
+            committed_start: None,
             since,
             followers: BTreeMap::new(),
             proposed: BTreeSet::new(),
@@ -72,14 +105,19 @@ impl Leader {
         self.waiting.into_iter().map(|waiting| waiting.request)
     }
 
-    pub(super) fn end_of(&self, node: NodeId) -> Option<Offset> {
-        self.followers.get(&node).map(|progress| progress.end)
+    /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
+    ///
+    /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
+    pub(super) fn lags_since(&self, node: NodeId, log: &Extent) -> Option<Instant> {
+        let Some(progress) = self.followers.get(&node) else { return Some(self.since) };
+        let since = |(reported, own): (Reported, Offset)| {
+            (reported.offset < own).then(|| reported.caught_up.map_or(self.since, |at| at.max(self.since)))
+        };
+        [(progress.start, log.start), (progress.end, log.end)].into_iter().filter_map(since).min()
     }
 
-    /// Returns the time at which a follower last had everything. It is never before this leader's epoch, since a new
-    /// leader does not know what a follower had earlier.
-    pub(super) fn caught_up(&self, node: NodeId) -> Instant {
-        let known = self.followers.get(&node).and_then(|progress| progress.caught_up);
-        known.map_or(self.since, |at| at.max(self.since))
+    /// Returns a start that is at least as high as any that was committed, in this epoch or earlier.
+    pub(super) fn required_start(&self) -> Offset {
+        self.committed_start.unwrap_or_default().max(self.inherited_start)
     }
 }

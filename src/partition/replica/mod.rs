@@ -33,6 +33,10 @@
 //! * *A follower reports only what it has synced to disk.* A crash that preserves the disk thus loses no committed
 //!   record. A node that loses its disk gets a new session, which distinguishes its fetches from earlier ones.
 //!
+//! The *start* of the log is replicated like its end. The leader deletes records at once, its responses carry the new start, and
+//! each fetch reports the start that the follower has synced. The deletion is committed when all ISR members have it, and a
+//! replica that lacks a committed deletion cannot join the ISR. So no later leader has the deleted records.
+//!
 //! An empty log has no epoch to compare, so its end proves nothing: after an unclean election, the leader may have other
 //! records below it than those that the follower has deleted. Unless such a follower is known to be complete, it asks
 //! where the leader's log starts, and copies it from there.
@@ -144,6 +148,8 @@ pub struct Extent {
     pub end: Offset,
     /// Offset before which all records are durable.
     pub durable: Offset,
+    /// Offset before which the deletion of records is durable.
+    durable_start: Offset,
     /// Number of truncations so far. What was read or reported before a truncation may not hold after it.
     truncations: u64,
     /// Whether the log has restarted, and the disk may still have the old one.
@@ -153,7 +159,7 @@ pub struct Extent {
 impl Extent {
     /// Returns whether the disk has exactly this log.
     fn is_durable(&self) -> bool {
-        self.durable == self.end && !self.is_restarted
+        (self.durable_start, self.durable) == (self.start, self.end) && !self.is_restarted
     }
 
     /// Returns the extent of a log that is durable from `start` to `end`.
@@ -164,13 +170,14 @@ impl Extent {
     #[must_use]
     pub fn stored(start: Offset, end: Offset) -> Extent {
         assert!(start <= end, "a log from {start} to {end}");
-        Extent { start, end, durable: end, truncations: 0, is_restarted: false }
+        Extent { start, end, durable: end, durable_start: start, truncations: 0, is_restarted: false }
     }
 }
 
-/// The end of a log at the time when a write was submitted. It is valid only for the [`Replica`] that created it.
+/// The start and the end of a log at the time when a write was submitted. It is valid only for the [`Replica`] that created it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Mark {
+    start: Offset,
     end: Offset,
     truncations: u64,
 }
@@ -327,13 +334,13 @@ impl Replica {
         }
     }
 
-    /// Returns a mark for the current end of the log.
+    /// Returns a mark for the current start and end of the log.
     ///
     /// The driver takes a mark when it submits a write, after it has carried out all pending effects. When the write is
     /// durable, the driver passes the mark to [`written`](Replica::written).
     #[must_use]
     pub fn mark(&self) -> Mark {
-        Mark { end: self.log.end, truncations: self.log.truncations }
+        Mark { start: self.log.start, end: self.log.end, truncations: self.log.truncations }
     }
 
     /// Reports that the log is durable up to `mark`.
@@ -346,11 +353,12 @@ impl Replica {
             return;
         }
         self.log.is_restarted = false;
-        if mark.end <= self.log.durable {
+        if mark.start <= self.log.durable_start && mark.end <= self.log.durable {
             return;
         }
         assert!(mark.end <= self.log.end, "the disk has what was never written");
-        self.log.durable = mark.end;
+        self.log.durable_start = self.log.durable_start.max(mark.start);
+        self.log.durable = self.log.durable.max(mark.end);
         self.acknowledge_durable();
         self.advance();
     }
@@ -441,6 +449,11 @@ impl Replica {
             Role::Leader(_) => Err(OffsetError::NotAvailable),
             Role::Follower { .. } | Role::Idle => Err(OffsetError::NotLeader),
         }
+    }
+
+    /// Returns whether this replica leads, and knows that no later leader will have records before `start`.
+    pub(crate) fn has_committed_start(&self, start: Offset) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.committed_start.is_some_and(|own| start <= own))
     }
 
     /// Returns the part of the metadata that this replica has applied.

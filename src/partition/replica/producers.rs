@@ -16,9 +16,24 @@
 //! last batch of each producer is therefore enough, unless the log is truncated. Uncommitted batches can be truncated,
 //! so all of those are remembered too.
 //!
-//! The state for trimmed batches is kept until the process exits. A partition remembers at most 4096 producers. Beyond
-//! that, it evicts the producer whose last batch is oldest, and accepts its next batch with any sequence number.
+//! # Fencing
+//!
+//! A producer that pipelines its batches needs an ID for each. From feature level 6, these are the *lanes* of one identity: 32
+//! consecutive IDs that share their sequence numbers. A number is never used twice, even if its batch has failed, so it
+//! is also the producer's *epoch*. A batch in the log fences all batches of its identity with lower numbers, and a delayed copy of
+//! a batch that has timed out cannot follow a later one.
+//!
+//! ```text
+//!   sent:   lane 0: 0..3    lane 1: 3..5, unknown    lane 0: 5..6
+//!   log:  │ lane 0: 0..3 │ lane 0: 5..6 │            3..5 arrives now ─► fenced
+//! ```
+//!
+//! # Bounds
+//!
+//! The state outlasts the deletion of a batch for as long as its producer may retry it. A partition remembers at most 4096
+//! producer IDs. Beyond that, it evicts the one whose last batch is oldest, and accepts its next batch with any sequence number.
 
+use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +43,8 @@ use crate::base::id::{Offset, ProducerId};
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
+/// Number of producer IDs of one identity. The first is a multiple of it.
+pub(crate) const LANES: u64 = 32;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
 const RECENT_BATCHES: usize = 5;
 
@@ -93,6 +110,30 @@ impl Producers {
         }
         let expected = written.back().map_or(stamp.sequence, Written::next_sequence);
         if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
+    }
+
+    /// Works as [`judge`](Producers::judge) for a lane of an identity, which may skip the numbers of batches that have failed.
+    pub(crate) fn judge_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
+        if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
+            return repeats;
+        }
+        let first = stamp.producer.value() / LANES * LANES;
+        let lanes = self.of.range(ProducerId::new(first)..=ProducerId::new(first + (LANES - 1)));
+        match lanes.filter_map(|(_, written)| written.back()).map(Written::next_sequence).max() {
+            Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
+            Some(_) | None => Sequel::Next,
+        }
+    }
+
+    /// Returns the remembered batches that lie within some offsets, in the order of the log.
+    pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
+        let producers = self.last.range(offsets.start..).filter_map(|(_, id)| self.of.get_key_value(id));
+        let mut all: Vec<(ProducerId, Written)> = producers
+            .flat_map(|(id, all)| all.iter().map(|written| (*id, *written)))
+            .filter(|(_, written)| offsets.start <= written.first && written.end() <= offsets.end)
+            .collect();
+        all.sort_unstable_by_key(|(_, written)| written.first);
+        all
     }
 
     /// Returns whether the log contains the batch with this stamp, or a later one of its producer.
@@ -208,6 +249,20 @@ mod tests {
             assert_eq!(producers.judge(stamp(7, sequence), count), Sequel::Gap { expected: 5 });
         }
         assert_eq!(producers.judge(stamp(9, 77), 1), Sequel::Next, "that producer is unknown");
+    }
+
+    #[test]
+    fn batch_of_any_lane_fences_the_lower_numbers_of_its_identity() {
+        let mut producers = Producers::default();
+        producers.add(stamp(64, 0), offset(0), 3, offset(0));
+        assert_eq!(producers.judge_fencing(stamp(65, 3), 2), Sequel::Next);
+        assert_eq!(producers.judge_fencing(stamp(64, 5), 1), Sequel::Next, "it may skip a failed batch");
+        producers.add(stamp(95, 5), offset(3), 1, offset(3));
+        assert_eq!(producers.judge_fencing(stamp(65, 3), 2), Sequel::Gap { expected: 6 });
+        assert!(matches!(producers.judge_fencing(stamp(64, 0), 3), Sequel::Repeats(_)));
+        for other in [63, 96] {
+            assert_eq!(producers.judge_fencing(stamp(other, 3), 2), Sequel::Next);
+        }
     }
 
     #[test]

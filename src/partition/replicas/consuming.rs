@@ -1,5 +1,6 @@
 //! Requests of consumers, which wait at their partition until it has committed records for them.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use super::{Due as _, Replicas};
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::{Instant, WallSeconds};
-use crate::partition::replica::io::{Batch, OffsetError};
+use crate::partition::replica::io::{Acks, Batch, OffsetError};
 
 /// Minimum and maximum time that a consumer waits for records.
 const WAIT_MIN: Duration = Duration::from_millis(1);
@@ -88,11 +89,13 @@ impl Replicas {
             WaitCondition::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
             WaitCondition::Boundary => end,
         };
-        if !is_its_turn && self.mailboxes.queue(id, request) {
+        let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
+        if is_its_turn {
+            bytes = bytes.min(self.mailboxes.turn_bytes(request));
+        } else if self.mailboxes.queue(request, hosted.estimate(from..until, bytes)) {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
             return 0;
         }
-        let bytes = to_usize(bytes).min(self.settings.answer_bytes);
         match hosted.find(id, from..until, bytes) {
             RecordSource::InMemory(batches) => {
                 let bytes = length(&batches);
@@ -159,8 +162,10 @@ impl Replicas {
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let answer = match consumer.wants {
-                WaitCondition::Boundary | WaitCondition::Deletion(_) => {
-                    Err(PartitionRequestError::NotAvailable)
+                WaitCondition::Boundary => Err(PartitionRequestError::NotAvailable),
+                WaitCondition::Deletion(_) => {
+                    let short = hosted.replica.may_produce(Acks::All).err();
+                    Err(short.map_or(PartitionRequestError::TimedOut, PartitionRequestError::from))
                 }
                 _ if (consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark))
                     && !self.mailboxes.is_orphan(request) =>
@@ -195,12 +200,29 @@ impl Replicas {
     }
 
     pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
+        let start = self.replica(id).map(|replica| replica.log().start).unwrap_or_default();
+        self.offsets_within(id, start..Offset::new(u64::MAX))
+    }
+
+    /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
+    pub(super) fn search(&self, id: PartitionId, time: WallSeconds) -> Result<Answer, PartitionRequestError> {
+        let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let (part, start) = (hosted.chunks.search(time), hosted.replica.log().start);
+        self.offsets_within(id, part.start.max(start)..part.end.max(start))
+    }
+
+    /// Returns the offsets of a log as if it had only a part of its committed records.
+    pub(super) fn offsets_within(
+        &self,
+        id: PartitionId,
+        part: Range<Offset>,
+    ) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let (replica, record) = (&hosted.replica, &hosted.replica.view().partition);
         let high_watermark =
             replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
-        let (log, followers) = (replica.log(), replica.followers());
-        Ok(Answer::Offsets { start: log.start, high_watermark, end: log.end, followers })
+        let [start, high_watermark] = [part.start, part.end].map(|offset| offset.min(high_watermark));
+        Ok(Answer::Offsets { start, high_watermark, end: replica.log().end, followers: replica.followers() })
     }
 }
 

@@ -1,17 +1,24 @@
 //! Deletes the records before an offset, at a client's request.
 //!
-//! A log starts at a batch, so the leader first finds the batch that contains the offset. It answers when all in-sync replicas
-//! have reported the new start, so that the records do not return in a failover.
+//! A log starts at a batch, so the leader first finds the batch that contains the offset. It answers when the new
+//! start is [committed](crate::partition::replica). It deletes even while too few replicas are in sync, because a full disk or lost
+//! records may be what keeps them out.
 
 use core::time::Duration;
 
 use super::Replicas;
+use super::exchange::FENCING;
 use super::hosted::WaitCondition;
 use super::io::{Consume, PartitionRequestError, offset_error};
+use super::tombstones::Deleted;
+use crate::base::effort;
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::time::Instant;
+use crate::partition::log::What;
+use crate::partition::replica::io::Stamp;
+use crate::partition::replica::producers::Written;
 
-/// Time after which a deletion that a follower has not confirmed fails, so that the client retries it.
+/// Time after which a deletion that is not committed fails, so that the client retries it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicas {
@@ -42,19 +49,58 @@ impl Replicas {
         )
     }
 
-    /// Trims the log, and answers the request if all in-sync replicas have done so.
+    /// Trims the log, and answers the request if that is committed.
     pub(super) fn delete_before(&mut self, id: PartitionId, request: RequestId, start: Offset) {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         let before = hosted.replica.log().start;
         if hosted.replica.trim(start) > before {
-            for parked in hosted.parked.values_mut() {
-                parked.is_fresh = true;
-            }
             return self.carry_out(id);
         }
-        let mut others = hosted.replica.view().partition.in_sync.iter().filter(|node| **node != self.own);
-        if before >= start && others.all(|node| hosted.start_of(*node) >= start) {
-            self.complete_consumer(id, request, self.offsets(id));
+        if before >= start && hosted.replica.has_committed_start(start) {
+            self.complete_consumer(id, request, self.offsets_within(id, start..Offset::new(u64::MAX)));
+        }
+    }
+
+    /// Carries out a deletion of a replica.
+    pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let tombstones = hosted.tombstones.trim(start, &hosted.producers, self.level >= FENCING);
+        let before = hosted.chunks.bytes();
+        hosted.chunks.trim(start);
+        self.deleted_bytes += before - hosted.chunks.bytes();
+        for parked in hosted.parked.values_mut() {
+            parked.is_fresh = true;
+        }
+        self.change_tombstones(id, tombstones);
+        self.change(id, What::Trim(start));
+    }
+
+    /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
+    pub(super) fn take_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let (log, mut end) = (hosted.replica.log(), Offset::default());
+        let mut follows =
+            |(_, it): &(_, Written)| it.count > 0 && core::mem::replace(&mut end, it.end()) <= it.first;
+        deleted.truncate(
+            deleted.iter().take_while(|it| it.1.end() <= start).take_while(|it| follows(it)).count(),
+        );
+        if (log.start, log.end) != (start, start)
+            || hosted.producers.within(Offset::default()..start) == deleted
+        {
+            return;
+        }
+        hosted.producers.clear();
+        for (producer, Written { sequence, first, count }) in deleted.iter().copied() {
+            hosted.producers.add(Stamp { producer, sequence }, first, count, Offset::default());
+        }
+        let changes = hosted.tombstones.replace(start, &deleted);
+        self.change_tombstones(id, changes);
+    }
+
+    pub(super) fn change_tombstones(&mut self, id: PartitionId, changes: impl IntoIterator<Item = What>) {
+        for what in changes {
+            effort::spend(1);
+            self.change(id.tombstones(), what);
         }
     }
 }

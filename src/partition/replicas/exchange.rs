@@ -26,10 +26,14 @@ use super::io::{Answer, Consume, PartitionRequest, PartitionRequestError, Produc
 use crate::base::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
-use crate::partition::replica::io::Stamp;
+use crate::base::time::WallSeconds;
+use crate::partition::replica::io::{Acks, Stamp};
 
 /// Lowest feature level with exchanges, opaque batches, and followers that accept several responses to one fetch.
 pub const EXCHANGES: u16 = 5;
+
+/// Lowest feature level with fencing, tombstones, and the questions that follow [`Question::Delete`].
+pub const FENCING: u16 = 6;
 
 /// Returns the maximum number of questions in an exchange, and of answers in its reply.
 pub(crate) fn questions_max() -> usize {
@@ -85,6 +89,14 @@ pub enum Question {
     Epoch(Consume),
     /// Delete the batches that end at or before this offset, and return the offsets of the log.
     Delete(Offset),
+    /// Append a batch unless a later one of its identity [fences](crate::partition::replica::producers#fencing) it. With a stamp, the
+    /// log must contain that batch, as for [`After`](Question::After).
+    Fencing(Option<Stamp>, Produce),
+    /// Answer as for a batch of this many bytes, but write nothing.
+    Admits(Acks, u32),
+    /// Return the offsets of a part of the log in which timestamps do not fall. The first batch that may have been written at or after
+    /// this time is in that part, or follows it.
+    Search(WallSeconds),
 }
 
 impl Question {
@@ -93,25 +105,49 @@ impl Question {
     pub fn plain(&self) -> PartitionRequest {
         match self {
             Question::Plain(request) => request.clone(),
-            Question::After(_, produce) => PartitionRequest::Produce(produce.clone()),
+            Question::After(_, produce) | Question::Fencing(_, produce) => {
+                PartitionRequest::Produce(produce.clone())
+            }
             Question::Range(consume, _) | Question::Epoch(consume) => PartitionRequest::Consume(*consume),
-            Question::Delete(_) => PartitionRequest::Offsets,
+            Question::Delete(_) | Question::Admits(..) | Question::Search(_) => PartitionRequest::Offsets,
         }
     }
 
     /// Returns the batch that it appends, if any.
     pub(crate) fn produce(&self) -> Option<&Produce> {
         match self {
-            Question::Plain(PartitionRequest::Produce(produce)) | Question::After(_, produce) => {
-                Some(produce)
-            }
-            Question::Plain(_) | Question::Range(..) | Question::Epoch(_) | Question::Delete(_) => None,
+            Question::Plain(PartitionRequest::Produce(produce))
+            | Question::After(_, produce)
+            | Question::Fencing(_, produce) => Some(produce),
+            Question::Plain(_)
+            | Question::Range(..)
+            | Question::Epoch(_)
+            | Question::Delete(_)
+            | Question::Admits(..)
+            | Question::Search(_) => None,
         }
+    }
+
+    /// Returns the same question, but for a batch on the condition that the log contains the one `before` it.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn after(self, before: Option<Stamp>) -> Question {
+        match (self, before) {
+            (Question::Fencing(_, produce), _) => Question::Fencing(before, produce),
+            (Question::Plain(PartitionRequest::Produce(produce)), Some(before)) => {
+                Question::After(before, produce)
+            }
+            (other, _) => other,
+        }
+    }
+
+    /// Returns whether it belongs into the exchanges of producers.
+    pub(crate) fn is_of_producer(&self) -> bool {
+        self.produce().is_some() || matches!(self, Question::Admits(..))
     }
 
     /// Returns whether it changes the partition.
     pub(crate) fn is_write(&self) -> bool {
-        self.produce().is_some() || matches!(self, Question::Delete(_))
+        self.is_of_producer() || matches!(self, Question::Delete(_))
     }
 
     /// Returns the read that it contains, if any.
@@ -120,7 +156,12 @@ impl Question {
             Question::Plain(PartitionRequest::Consume(consume))
             | Question::Range(consume, _)
             | Question::Epoch(consume) => Some(consume),
-            Question::Plain(_) | Question::After(..) | Question::Delete(_) => None,
+            Question::Plain(_)
+            | Question::After(..)
+            | Question::Delete(_)
+            | Question::Fencing(..)
+            | Question::Admits(..)
+            | Question::Search(_) => None,
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Replicas;
 use super::hosted::SentFetch;
 use super::io::Delivery;
+use super::traffic::Restart;
 use super::upstreams::Upstream;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::time::Instant;
@@ -61,6 +62,14 @@ impl Replicas {
                 hosted.asked = None;
                 self.touched.insert(*id);
             }
+        }
+    }
+
+    /// Handles that this follower has to begin at the start of the leader's log.
+    pub(super) fn take_restart(&mut self, from: NodeId, restart: Restart) {
+        if self.next_fetch(restart.partition) == Some((from, restart.fetch)) {
+            self.take_delivery(from, restart.delivery());
+            self.take_tombstones(restart.partition, restart.start, restart.deleted);
         }
     }
 

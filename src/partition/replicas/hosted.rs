@@ -1,6 +1,6 @@
 //! One replica of this node, with the followers and consumers that wait for it.
 
-use core::ops::Bound;
+use core::ops::{Bound, Range};
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::io::Consume;
 use super::mailboxes::RequestOrigin;
 use super::tail::{Tail, Tails};
+use super::tombstones::Tombstones;
 use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
+use crate::partition::log::Stored;
 use crate::partition::replica::io::Fetch;
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
@@ -23,6 +26,7 @@ pub(super) struct Hosted {
     pub(super) life: u64,
     pub(super) tail: Tail,
     pub(super) producers: Producers,
+    pub(super) tombstones: Tombstones,
     pub(super) chunks: Chunks,
     /// High watermark when the last batch was closed.
     checkpoint: Offset,
@@ -30,8 +34,6 @@ pub(super) struct Hosted {
     marked: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: BTreeMap<NodeId, Parked>,
-    /// Start of each follower's log, if it is not zero.
-    starts: BTreeMap<NodeId, Offset>,
     /// Consumers that wait for new records, in the order of their requests.
     pub(super) consumers: BTreeMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
@@ -48,17 +50,17 @@ pub(super) struct SentFetch {
 }
 
 impl Hosted {
-    pub(super) fn new(replica: Replica, life: u64, producers: Producers, chunks: Chunks) -> Hosted {
+    pub(super) fn new(replica: Replica, life: u64, stored: Stored, tombstones: Tombstones) -> Hosted {
         Hosted {
             checkpoint: replica.high_watermark(),
             marked: replica.mark(),
             replica,
             life,
             tail: Tail::default(),
-            producers,
-            chunks,
+            producers: stored.producers,
+            tombstones,
+            chunks: stored.chunks,
             parked: BTreeMap::new(),
-            starts: BTreeMap::new(),
             consumers: BTreeMap::new(),
             asked: None,
             timer: None,
@@ -70,7 +72,8 @@ impl Hosted {
         let before = self.parked.get(&follower);
         let parked = Parked {
             fetch,
-            is_fresh: before.is_some_and(|before| before.fetch == fetch),
+            is_fresh: before.is_some_and(|before| before.fetch == fetch)
+                || fetch.knows.1 < self.replica.log().start,
             is_queued: before.is_some_and(|before| before.is_queued),
             reading: before
                 .filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch)
@@ -85,15 +88,11 @@ impl Hosted {
         self.parked.range(later).next().map(|(node, _)| *node)
     }
 
-    pub(super) fn note_start(&mut self, follower: NodeId, start: Offset) {
-        if start != self.start_of(follower) {
-            self.starts.insert(follower, start);
-        }
-    }
-
-    /// Returns the start of a follower's log, as it has last reported it.
-    pub(super) fn start_of(&self, follower: NodeId) -> Offset {
-        self.starts.get(&follower).copied().unwrap_or_default()
+    /// Estimates the bytes of the records at some offsets, up to `most`.
+    pub(super) fn estimate(&self, offsets: Range<Offset>, most: usize) -> usize {
+        let log = self.replica.log();
+        let each = self.chunks.bytes().div_ceil((log.end.value() - log.start.value()).max(1));
+        to_usize(each.saturating_mul(offsets.end.value().saturating_sub(offsets.start.value()))).min(most)
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -139,7 +138,7 @@ impl Hosted {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
-    /// Whether the follower has repeated this fetch since it was last processed.
+    /// Whether the follower has repeated this fetch, or lacks a deletion, since it was last processed.
     pub(super) is_fresh: bool,
     /// Whether it waits for its turn in the follower's window.
     pub(super) is_queued: bool,
@@ -175,7 +174,7 @@ pub(super) enum WaitCondition {
     Epoch,
     /// The start of the batch with a record, so that the batches before it can be deleted.
     Boundary,
-    /// That the log starts at an offset on all in-sync replicas.
+    /// That the deletion of the records before an offset is committed.
     Deletion(Offset),
 }
 

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::exchange::{Exchange, MailboxId, Question, bytes_of, questions_max};
+use super::exchange::{Addressed, Exchange, MailboxId, bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
+use crate::base::fair::FairQueue;
 use crate::base::id::{NodeEpoch, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
@@ -48,10 +49,12 @@ struct Mailbox {
     /// Bytes of the disk reads in progress.
     reserved: usize,
     /// Reads whose records wait for a grant.
-    queued: VecDeque<(PartitionId, RequestId)>,
+    queued: FairQueue<PartitionId, (PartitionId, RequestId)>,
     /// Number of questions without an answer, and of the urgent ones among them.
     open: usize,
     urgent: usize,
+    /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
+    piece: usize,
     timer: Instant,
 }
 
@@ -70,6 +73,9 @@ pub(super) struct RequestOrigin {
     session: u64,
     mailbox: u64,
     tag: u64,
+    partition: PartitionId,
+    /// Bytes of records that the session's queue has expected for it.
+    expected: usize,
     is_urgent: bool,
     /// The exchange that has carried it, if it is a batch.
     carrier: Option<RequestId>,
@@ -119,7 +125,7 @@ impl Mailboxes {
         let has_room = match self.of.get(&exchange.session) {
             Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
             // Sessions of consumers cannot take the room of producers.
-            None if exchange.questions.iter().any(|(_, it)| it.question.produce().is_some()) => {
+            None if exchange.questions.iter().any(|(_, it)| it.question.is_of_producer()) => {
                 self.make_room(most.saturating_mul(2))
             }
             None => self.make_room(most),
@@ -131,7 +137,9 @@ impl Mailboxes {
         let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
         let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::PIECES);
         let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
-        self.of.entry(exchange.session).or_insert_with(new).polls.push_back(poll);
+        let mailbox = self.of.entry(exchange.session).or_insert_with(new);
+        mailbox.piece = bytes;
+        mailbox.polls.push_back(poll);
         self.changed.insert(exchange.session);
         true
     }
@@ -147,7 +155,8 @@ impl Mailboxes {
     }
 
     /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
-    pub(super) fn open(&mut self, session: u64, tag: u64, question: &Question) -> RequestId {
+    pub(super) fn open(&mut self, session: u64, tag: u64, addressed: &Addressed) -> RequestId {
+        let Addressed { partition, question, .. } = addressed;
         let mailbox = self.of.get_mut(&session).expect("its exchange was admitted");
         let is_urgent = question.is_urgent();
         mailbox.open += 1;
@@ -158,7 +167,9 @@ impl Mailboxes {
         });
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        self.questions.insert(id, RequestOrigin { session, mailbox: mailbox.id.1, tag, is_urgent, carrier });
+        let (mailbox, partition) = (mailbox.id.1, *partition);
+        let origin = RequestOrigin { session, mailbox, tag, partition, expected: 0, is_urgent, carrier };
+        self.questions.insert(id, origin);
         id
     }
 
@@ -187,7 +198,9 @@ impl Mailboxes {
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == asked.carrier) {
             poll.batches -= 1;
         }
-        mailbox.ready_bytes += bytes_of(&answer);
+        let bytes = bytes_of(&answer);
+        mailbox.queued.charge(asked.partition, bytes.saturating_sub(asked.expected));
+        mailbox.ready_bytes += bytes;
         mailbox.ready.push_back((asked.tag, answer));
         None
     }
@@ -200,12 +213,21 @@ impl Mailboxes {
         self.asked(request).is_some_and(is_gone)
     }
 
-    /// Queues a read that has records until its session has room for them. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, partition: PartitionId, request: RequestId) -> bool {
-        let Some(mailbox) = self.asked(request).and_then(|asked| self.change(asked)) else { return false };
-        let waits = !mailbox.has_grant() || !mailbox.queued.is_empty();
-        mailbox.queued.extend(waits.then_some((partition, request)));
-        waits
+    /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
+    pub(super) fn queue(&mut self, request: RequestId, bytes: usize) -> bool {
+        let Some(asked) = self.asked(request) else { return false };
+        let must_wait = |mailbox: &&mut Mailbox| !mailbox.has_grant() || !mailbox.queued.is_empty();
+        let Some(mailbox) = self.change(asked).filter(must_wait) else { return false };
+        let expected = bytes.min(mailbox.piece);
+        mailbox.queued.push(asked.partition, expected, (asked.partition, request));
+        self.questions.insert(request, RequestOrigin { expected, ..asked });
+        true
+    }
+
+    /// Returns the bytes that a read may take in its turn.
+    pub(super) fn turn_bytes(&self, request: RequestId) -> usize {
+        let mailbox = self.asked(request).and_then(|asked| self.of.get(&asked.session));
+        mailbox.map_or(usize::MAX, |mailbox| mailbox.piece)
     }
 
     /// Counts the bytes of a disk read against the grant of its session.
@@ -228,7 +250,7 @@ impl Mailboxes {
             if let Some(mailbox) = self.of.get_mut(&session) {
                 if mailbox.has_grant()
                     && mailbox.ready.len() < questions_max()
-                    && let Some(next) = mailbox.queued.pop_front()
+                    && let Some(next) = mailbox.queued.pop()
                 {
                     return Some(next);
                 }
@@ -293,7 +315,8 @@ impl Mailboxes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::Offset;
+    use crate::base::id::{LeaderEpoch, Offset, TopicId};
+    use crate::partition::replicas::exchange::Question;
     use crate::partition::replicas::io::{Consume, PartitionRequest};
 
     #[test]
@@ -302,7 +325,9 @@ mod tests {
         let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
         assert!((1..=3).all(|request| mailboxes.admit(now, None, 1, RequestId::new(request), &exchange)));
         let consume = Consume { from: Offset::default(), bytes: 1000, wait: WAIT_MAX, from_anybody: false };
-        let question = Question::Plain(PartitionRequest::Consume(consume));
+        let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number: 0 }, LeaderEpoch::new(1));
+        let question =
+            Addressed { partition, epoch, question: Question::Plain(PartitionRequest::Consume(consume)) };
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));
         let asked = mailboxes.asked(first).unwrap();
         mailboxes.reserve(asked, 1000);

@@ -56,6 +56,7 @@
 //! | `reading` | disk reads for followers and consumers |
 //! | `exchange`, `mailboxes` | one request of a client for many partitions |
 //! | `producing` | produce requests and their deduplication |
+//! | `tombstones` | deduplication of batches that were deleted |
 //! | `window` | flow control for each follower, and probes for lost records |
 //! | `tail` | the in-memory cache of recent records |
 //! | `writing` | the life cycle of write batches |
@@ -74,6 +75,7 @@ mod reading;
 mod serving;
 mod settings;
 mod tail;
+mod tombstones;
 pub(crate) mod traffic;
 mod upstreams;
 mod wall;
@@ -90,6 +92,7 @@ use self::hosted::{Hosted, PendingRead};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::Mailboxes;
 use self::tail::Tails;
+use self::tombstones::Tombstones;
 use self::traffic::{Action, Traffic};
 use self::upstreams::Upstreams;
 use self::wall::WallClock;
@@ -122,7 +125,9 @@ pub struct Replicas {
     session: Option<NodeEpoch>,
     /// ID of the cluster. It has one from the feature level [`EXCHANGES`](exchange::EXCHANGES) on.
     cluster: Option<ClusterId>,
-    /// Logs on the disk without a replica yet.
+    /// Feature level of the cluster.
+    level: u16,
+    /// Logs on the disk without a replica yet, including tombstone logs.
     stored: BTreeMap<PartitionId, Stored>,
     hosted: BTreeMap<PartitionId, Hosted>,
     /// Number of replicas started so far. It tells a replica from a later one of the same partition.
@@ -175,6 +180,7 @@ impl Replicas {
             settings,
             session: None,
             cluster: None,
+            level: 0,
             stored: stored.into_iter().map(|log| (log.partition, log)).collect(),
             hosted: BTreeMap::new(),
             lives: 0,
@@ -215,6 +221,11 @@ impl Replicas {
         self.cluster = cluster;
     }
 
+    /// Enables what needs this feature level.
+    pub(crate) fn note_level(&mut self, level: u16) {
+        self.level = level;
+    }
+
     /// Starts a session after the node has registered.
     ///
     /// Returns the partitions that the caller must pass to [`observe`](Replicas::observe) with this metadata: those
@@ -235,7 +246,7 @@ impl Replicas {
     /// Returns all partitions that have a local replica or log, or that the metadata assigns to this node.
     #[must_use]
     pub fn all(&self, metadata: &Metadata) -> BTreeSet<PartitionId> {
-        let logs = self.stored.keys().chain(self.hosted.keys()).copied();
+        let logs = self.stored.keys().chain(self.hosted.keys()).map(|id| id.tombstones_of().unwrap_or(*id));
         logs.chain(metadata.partitions_of(self.own)).collect()
     }
 
@@ -261,14 +272,15 @@ impl Replicas {
         if !view.partition.replicas.contains(&self.own) {
             return self.remove(id);
         }
-        let stored = self.stored.remove(&id).unwrap_or_else(|| {
+        let mut stored = self.stored.remove(&id).unwrap_or_else(|| {
             let (start, committed) = Default::default();
             Stored::new(id, start, committed)
         });
+        let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
         self.lives += 1;
         let own = (self.own, session);
         let replica = Replica::start(own, id, self.settings.replica, stored.replica(), view, now);
-        self.hosted.insert(id, Hosted::new(replica, self.lives, stored.producers, stored.chunks));
+        self.hosted.insert(id, Hosted::new(replica, self.lives, stored, tombstones));
         self.carry_out(id);
     }
 
@@ -276,6 +288,9 @@ impl Replicas {
     fn remove(&mut self, id: PartitionId) {
         effort::spend(10);
         let stored = self.stored.remove(&id);
+        let has_tombstones = self.stored.remove(&id.tombstones()).is_some()
+            || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
+        self.change_tombstones(id, has_tombstones.then_some(What::Remove));
         let Some(mut hosted) = self.hosted.remove(&id) else {
             if let Some(stored) = stored {
                 self.deleted_bytes += stored.chunks.bytes();
@@ -333,15 +348,12 @@ impl Replicas {
                     hosted.truncate(&mut self.tails, end);
                     self.change(id, What::Truncate(end));
                 }
-                Effect::Trim(start) => {
-                    let before = hosted.chunks.bytes();
-                    hosted.chunks.trim(start);
-                    self.deleted_bytes += before - hosted.chunks.bytes();
-                    self.change(id, What::Trim(start));
-                }
+                Effect::Trim(start) => self.trim_log(id, start),
                 Effect::Restart(start) => {
                     self.deleted_bytes += hosted.chunks.bytes();
                     hosted.restart(&mut self.tails);
+                    let removal = hosted.tombstones.replace(start, &[]);
+                    self.change_tombstones(id, removal);
                     self.change(id, What::Restart(start));
                 }
                 Effect::Propose(alteration) => self.proposals.push(alteration),
@@ -377,6 +389,7 @@ impl Replicas {
             }
             Traffic::Probe(probe) => self.send(from, Traffic::Echo(probe)),
             Traffic::Echo(probe) => self.handle_echo(from, probe),
+            Traffic::Restart(restart) => self.take_restart(from, restart),
         }
     }
 
@@ -467,6 +480,10 @@ impl Replicas {
         fetches: &mut BTreeMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) -> usize {
         self.apply_retention(now, id);
+        if let Some(Hosted { tombstones, producers, .. }) = self.hosted.get_mut(&id) {
+            let expired = tombstones.expire(now, self.settings.retries_within, producers);
+            self.change_tombstones(id, expired);
+        }
         let bytes = self.answer_followers(id, deliveries) + self.answer_consumers(id);
         self.fetch(now, id, fetches);
         self.set_timer(now, id);
@@ -496,7 +513,7 @@ impl Replicas {
         self.wall.get_or_insert_with(|| WallClock::start(now, wall)).note(now, wall, proves_after);
         for (id, hosted) in &self.hosted {
             // A log without new writes is not touched by anything else, and its records expire all the same.
-            if hosted.replica.view().retention != Retention::default() {
+            if hosted.replica.view().retention != Retention::default() || hosted.tombstones.is_pending() {
                 self.touched.insert(*id);
             }
         }

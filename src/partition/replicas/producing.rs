@@ -8,11 +8,11 @@ use super::exchange::{Addressed, Exchange, Question};
 use super::hosted::WaitCondition;
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, RequestId};
-use crate::base::primitives::to_u64;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 use crate::partition::records;
 use crate::partition::replica::io::{Acks, ProduceError, Stamp};
-use crate::partition::replica::producers::Sequel;
+use crate::partition::replica::producers::{Producers, Sequel};
 use crate::partition::replica::{self};
 
 /// Minimum and maximum time that a producer waits for an acknowledgment.
@@ -50,7 +50,7 @@ impl Replicas {
             return false;
         }
         for (tag, addressed) in exchange.questions {
-            let request = self.mailboxes.open(exchange.session, tag, &addressed.question);
+            let request = self.mailboxes.open(exchange.session, tag, &addressed);
             match check(&addressed) {
                 Ok(()) => self.handle_question(
                     now,
@@ -75,9 +75,18 @@ impl Replicas {
     ) {
         let accepted = self.check_leader_epoch(id, epoch).and_then(|()| match question {
             Question::Plain(PartitionRequest::Produce(produce)) => {
-                self.produce(now, id, request, None, produce)
+                self.produce(now, id, request, None, Producers::judge, produce)
             }
-            Question::After(after, produce) => self.produce(now, id, request, Some(after), produce),
+            Question::After(after, produce) => {
+                self.produce(now, id, request, Some(after), Producers::judge, produce)
+            }
+            Question::Fencing(after, produce) => {
+                self.produce(now, id, request, after, Producers::judge_fencing, produce)
+            }
+            Question::Admits(acks, bytes) => self
+                .admits(id, acks, to_usize(bytes))
+                .map(|()| self.reply(request, Ok(Answer::Produced { first: None }))),
+            Question::Search(time) => self.search(id, time).map(|offsets| self.reply(request, Ok(offsets))),
             Question::Plain(PartitionRequest::Consume(consume)) => {
                 self.consume(now, id, request, consume, WaitCondition::Records(None))
             }
@@ -116,6 +125,7 @@ impl Replicas {
         id: PartitionId,
         request: RequestId,
         after: Option<Stamp>,
+        judge: fn(&Producers, Stamp, u32) -> Sequel,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
@@ -124,7 +134,7 @@ impl Replicas {
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let time = hosted.chunks.stamp(wall);
         let until = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let sequel = stamp.map_or(Sequel::Next, |stamp| hosted.producers.judge(stamp, count));
+        let sequel = stamp.map_or(Sequel::Next, |stamp| judge(&hosted.producers, stamp, count));
         match sequel {
             // Only a leader knows which batch is missing.
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
@@ -165,6 +175,16 @@ impl Replicas {
         if self.cluster.is_none() && records::opaque_header(&produce.records).is_some() {
             return Err(records::RecordsError::Count.into());
         }
+        self.check_room(length)
+    }
+
+    /// Checks whether a batch of this many bytes would be accepted now.
+    fn admits(&self, id: PartitionId, acks: Acks, bytes: usize) -> Result<(), PartitionRequestError> {
+        self.check_room(bytes)?;
+        Ok(self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?.may_produce(acks)?)
+    }
+
+    fn check_room(&self, length: usize) -> Result<(), PartitionRequestError> {
         let is_busy = self.is_disk_busy(length) || self.producers >= self.settings.waiting_max;
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }

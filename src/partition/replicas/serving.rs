@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 
 use super::Replicas;
+use super::exchange::FENCING;
 use super::hosted::{Parked, Reader};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
 use super::tail::length;
-use super::traffic::{Traffic, WindowProbe};
+use super::traffic::{Restart, Traffic, WindowProbe};
 use super::window::WindowProgress;
-use crate::base::id::{NodeId, PartitionId};
+use crate::base::effort;
+use crate::base::id::{NodeId, Offset, PartitionId};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
@@ -66,7 +69,6 @@ impl Replicas {
         let mut flight = WindowProgress::Ended;
         match fetched.answer {
             Answer::Matches { .. } => {
-                hosted.note_start(from, fetch.knows.1);
                 flight = self.windows.note_fetch(now, from, id, fetch, self.cluster.is_none());
                 if flight == WindowProgress::Ended {
                     hosted.park(from, fetch);
@@ -77,11 +79,24 @@ impl Replicas {
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&from);
                 self.windows.forget(from, id);
-                self.send_deliveries(from, vec![without_records(id, fetched)]);
+                match self.restart_for(id, &fetched) {
+                    Some(restart) => self.send(from, Traffic::Restart(restart)),
+                    None => self.send_deliveries(from, vec![without_records(id, fetched)]),
+                }
             }
         }
         self.carry_out(id);
         flight
+    }
+
+    /// Returns the answer for a follower that has to begin at the start of this log, and needs its tombstones.
+    fn restart_for(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
+        let Answer::OutOfRange { start } = fetched.answer else { return None };
+        let is_needed = self.level >= FENCING && fetched.fetch.knows.1 != start;
+        let deleted =
+            self.hosted.get(&partition).filter(|_| is_needed)?.producers.within(Offset::default()..start);
+        effort::spend(to_u64(deleted.len()));
+        Some(Restart { partition, fetch: fetched.fetch, start, deleted })
     }
 
     /// Sends the available records to waiting followers. Returns the number of bytes of records.
@@ -109,7 +124,10 @@ impl Replicas {
         let fetched = hosted.replica.serve_again(node, fetch);
         let Answer::Matches { high_watermark, start } = fetched.answer else {
             hosted.parked.remove(&node);
-            deliveries.entry(node).or_default().push(without_records(id, fetched));
+            match self.restart_for(id, &fetched) {
+                Some(restart) => self.send(node, Traffic::Restart(restart)),
+                None => deliveries.entry(node).or_default().push(without_records(id, fetched)),
+            }
             return 0;
         };
         if fetch.at == end {
@@ -124,11 +142,12 @@ impl Replicas {
         if parked.reading.is_some() || parked.is_queued {
             return 0;
         }
-        if !is_its_turn && self.windows.queue(node, id) {
-            parked.is_queued = true;
+        let piece = self.settings.answer_bytes.min(self.windows.piece(node));
+        if !is_its_turn && self.windows.queue(node, id, hosted.estimate(fetch.at..end, piece)) {
+            hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
             return 0;
         }
-        match hosted.find(id, fetch.at..end, self.settings.answer_bytes.min(self.windows.piece(node))) {
+        match hosted.find(id, fetch.at..end, piece) {
             RecordSource::InMemory(records) => {
                 let bytes = length(&records);
                 deliveries.entry(node).or_default().extend(self.respond(node, id, fetched, records));

@@ -1,9 +1,11 @@
-//! The messages and outputs of the replicas, including the [probes](super::window) that the released types have no variant for.
+//! The messages and outputs of the replicas, including those that the released types have no variant for.
 
 use serde::{Deserialize, Serialize};
 
-use super::io::{Message, Output};
-use crate::base::id::{NodeEpoch, NodeId};
+use super::io::{Delivery, Message, Output};
+use super::tombstones::Deleted;
+use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
+use crate::partition::replica::io::{Answer, Fetch, Fetched};
 
 /// A message between the replicas of two nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -12,6 +14,24 @@ pub(crate) enum Traffic {
     Replication(Message),
     Probe(WindowProbe),
     Echo(WindowProbe),
+    Restart(Restart),
+}
+
+/// The response [`OutOfRange`](crate::partition::replica::io::Answer::OutOfRange), with the leader's [tombstones](super::tombstones).
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Restart {
+    pub(crate) partition: PartitionId,
+    pub(crate) fetch: Fetch,
+    pub(crate) start: Offset,
+    pub(crate) deleted: Deleted,
+}
+
+impl Restart {
+    /// Returns the response without its tombstones.
+    pub(crate) fn delivery(&self) -> Delivery {
+        let fetched = Fetched { fetch: self.fetch, answer: Answer::OutOfRange { start: self.start } };
+        Delivery { partition: self.partition, fetched, records: Vec::new() }
+    }
 }
 
 /// A probe that a leader sends behind its records.

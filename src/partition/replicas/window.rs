@@ -1,7 +1,7 @@
 //! [Flow control](crate::base::flow) from a leader to its followers.
 //!
 //! A node that returns after an outage is behind on all its partitions, and fetches them all at once. That can amount
-//! to gigabytes. The leader therefore limits the bytes in flight to each follower, and its partitions take turns. A
+//! to gigabytes. The leader therefore limits the bytes in flight to each follower, and its partitions get equal shares. A
 //! fetch acknowledges the records before its offset.
 //!
 //! # Lost or slow
@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::traffic::WindowProbe;
+use crate::base::fair::FairQueue;
 use crate::base::flow::Window;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
 use crate::base::time::Instant;
@@ -51,8 +52,8 @@ struct Follower {
     in_flight: BTreeMap<PartitionId, InFlight>,
     /// Bytes in flight, and of the disk reads in progress.
     bytes: usize,
-    /// Partitions whose records wait for room, in the order of their turns.
-    waiting: VecDeque<PartitionId>,
+    /// Partitions whose records wait for room.
+    waiting: FairQueue<PartitionId, PartitionId>,
     /// Number of the last probe that the follower has echoed.
     echoed: u64,
 }
@@ -100,11 +101,14 @@ impl Windows {
         window.piece().min(self.bytes_max)
     }
 
-    /// Queues a partition that has records until it is its turn. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId) -> bool {
+    /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
+    pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
         let is_busy = |follower: &Follower| self.room(follower) == 0 || !follower.waiting.is_empty();
         let waits = self.followers.get(&node).is_some_and(is_busy);
-        self.followers.entry(node).or_default().waiting.extend(waits.then_some(partition));
+        let follower = self.followers.entry(node).or_default();
+        if waits {
+            follower.waiting.push(partition, bytes, partition);
+        }
         waits
     }
 
@@ -112,7 +116,7 @@ impl Windows {
     pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
         while let Some(node) = self.open.first().copied() {
             let has_room = self.followers.get(&node).is_some_and(|follower| self.room(follower) > 0);
-            match self.followers.get_mut(&node).filter(|_| has_room).and_then(|it| it.waiting.pop_front()) {
+            match self.followers.get_mut(&node).filter(|_| has_room).and_then(|it| it.waiting.pop()) {
                 Some(partition) => return Some((node, partition)),
                 None => self.open.remove(&node),
             };
@@ -150,6 +154,8 @@ impl Windows {
         let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, pieces: VecDeque::new() });
         sent.pieces.push_back(Piece { end, bytes, probe: self.probes + 1 });
         follower.bytes += bytes;
+        // A single batch can exceed a piece.
+        follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
     }
 
     /// Handles a fetch that matches the log. A follower that `is_strict` ignores the responses to its earlier fetches.

@@ -179,7 +179,7 @@ impl Connections {
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
-    fn open_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
+    pub(super) fn open_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
         let node_connections = lock(&self.node_connections);
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
         let stream = match traffic {

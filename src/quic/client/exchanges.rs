@@ -13,10 +13,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
-use super::Client;
+use super::connections::Traffic;
+use super::{Client, Compiled};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
-use crate::client::{Channel, Failure, Outcome};
+use crate::client::{Channel, Failure, Outcome, Payload};
 use crate::node::protocol::request::Direction;
 use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::Addressed;
@@ -72,19 +73,27 @@ impl Exchanges {
             let channel = Channel::new(direction, self.client.stream("exchanges"));
             let state = Mutex::new(State { channel, callers: BTreeMap::new(), progressed: None });
             let link = Arc::new(Link { state, wakes_task: Notify::new() });
-            let run = Arc::clone(&link).run(self.client.clone(), address.clone());
+            let run = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
             (link, self.client.spawn(&self.runtime, run))
         };
         Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).0)
     }
 
     /// Sends a question to a node once, in an exchange or alone.
-    pub(super) fn send(&self, address: &PeerName, addressed: Addressed, is_alone: bool) -> Ticket {
-        let direction =
-            if addressed.question.produce().is_some() { Direction::Write } else { Direction::Read };
+    pub(super) fn send(
+        &self,
+        address: &PeerName,
+        addressed: Addressed,
+        payload: Option<Payload>,
+        is_alone: bool,
+    ) -> Ticket {
+        let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
         let (link, (caller, outcome)) = (self.link(direction, address), oneshot::channel());
         let way = if is_alone {
-            let Addressed { partition, epoch, question } = addressed;
+            let Addressed { partition, epoch, mut question } = addressed;
+            if let Some(payload) = payload {
+                payload.fill(&mut question);
+            }
             let request = Request::Ask { partition, epoch: Some(epoch), ask: question.plain() };
             let (client, address, link) = (self.client.clone(), address.clone(), Arc::clone(&link));
             let task = self.runtime.spawn(async move {
@@ -94,7 +103,7 @@ impl Exchanges {
             RequestPath::Alone(task.abort_handle())
         } else {
             let mut state = lock(&link.state);
-            let tag = state.channel.submit(addressed);
+            let tag = state.channel.submit(addressed, payload);
             state.callers.insert(tag, caller);
             link.wakes_task.notify_one();
             RequestPath::Tagged(tag)
@@ -128,19 +137,32 @@ impl Link {
         (state.channel.limit(), state.channel.has_room())
     }
 
-    async fn run(self: Arc<Link>, client: Client, address: PeerName) {
-        let mut calls = JoinSet::new();
+    /// Returns the time at which the node has last sent records, for any partition.
+    pub(super) fn progressed(&self) -> Option<Instant> {
+        lock(&self.state).progressed
+    }
+
+    async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
+        let (mut calls, mut dial) = (JoinSet::new(), None::<Compiled<'_, Result<(), Failure>>>);
         loop {
-            let wake_at = lock(&self.state).channel.deadline(client.now());
+            let (wake_at, mut is_dialed) = (lock(&self.state).channel.deadline(client.now()), false);
             tokio::select! {
                 biased;
                 Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
+                Some(dialed) = async { Some(dial.as_mut()?.await) } => {
+                    dial = None;
+                    is_dialed = dialed.inspect_err(|failure| self.change(|it| it.fail_queued(failure))).is_ok();
+                }
                 () = self.wakes_task.notified() => {}
                 () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
             }
             // Callers that were woken together ask together.
             yield_now().await;
-            loop {
+            // Questions wait for a connection in the queue, from which they can still be withdrawn.
+            if dial.is_none() && !is_dialed && lock(&self.state).channel.has_queued() {
+                dial = client.dial(&address, Traffic::Exchanges(direction));
+            }
+            while dial.is_none() {
                 let Some((number, request)) = lock(&self.state).channel.next_exchange(client.now()) else {
                     break;
                 };
@@ -158,8 +180,13 @@ impl Link {
     }
 
     fn answered(&self, client: &Client, number: u64, outcome: Result<Reply, Failure>) {
+        self.change(|channel| channel.answered(client.now(), number, outcome));
+    }
+
+    /// Changes the channel, and passes the outcomes to their callers.
+    fn change(&self, change: impl FnOnce(&mut Channel)) {
         let mut state = lock(&self.state);
-        state.channel.answered(client.now(), number, outcome);
+        change(&mut state.channel);
         while let Some((tag, outcome)) = state.channel.poll() {
             if let Some(caller) = state.callers.remove(&tag) {
                 state.deliver(caller, outcome);
@@ -171,7 +198,18 @@ impl Link {
 impl Ticket {
     /// Returns the time at which the node has last sent records, for any partition.
     pub(super) fn progressed(&self) -> Option<Instant> {
-        lock(&self.link.state).progressed
+        self.link.progressed()
+    }
+
+    /// Drops all but the last `kept` records of a batch, unless it was sent. Returns whether it was not.
+    pub(super) fn keep_last(&self, kept: usize) -> bool {
+        let Some(RequestPath::Tagged(tag)) = self.way else { return false };
+        lock(&self.link.state).channel.unsent_payload(tag).map(|payload| payload.keep_last(kept)).is_some()
+    }
+
+    /// Takes the outcome, if it has arrived.
+    pub(super) fn outcome(&mut self) -> Option<Outcome> {
+        self.outcome.try_recv().ok().inspect(|_| self.way = None)
     }
 
     /// Withdraws the question. Returns whether it certainly was not sent.

@@ -2,6 +2,10 @@
 //!
 //! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends with its answer, its connection or its
 //! leader. If the topic is deleted and recreated in the meantime, the request fails, because it was meant for the old topic.
+//!
+//! A partition that refuses requests must cost next to nothing. So the pause between attempts doubles, until the metadata shows a
+//! change. A batch is not sent while the metadata shows too few in-sync replicas, and after a refusal, a small question first
+//! asks whether the leader would accept it.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -12,16 +16,24 @@ use super::connections::CLOSED;
 use super::exchanges::Ticket;
 use super::lifecycle::Stage;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time;
-use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Unanswered};
+use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Payload, Unanswered};
+use crate::node::Reply;
+use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::replicas::exchange::{Addressed, Question};
 use crate::partition::replicas::io::{Answer, PartitionRequestError};
 use crate::quic::{PartitionManager, Route, RouteBy};
 
-/// Delay before the next attempt.
-const PAUSE: Duration = Duration::from_millis(30);
+/// Shortest and longest delay before the next attempt.
+const PAUSES: [Duration; 2] = [Duration::from_millis(30), Duration::from_secs(1)];
+/// Size in bytes up to which a refused batch is sent again without asking first.
+const SMALL_BYTES: usize = 1024;
 /// Interval at which an attempt checks that its node is still the leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Reason for the failure of an attempt whose node no longer leads.
+const LEADER_CHANGED: &str = "no answer before the leader changed";
 
 /// A partition, by the name of its topic.
 pub(super) struct Target {
@@ -34,7 +46,26 @@ impl Target {
     pub(super) fn route(&self) -> Result<Route, PartitionError> {
         self.partitions.route(&self.topic, RouteBy::Partition(self.number))
     }
+
+    /// Returns the error of a write with `acks=all`, if the metadata shows too few in-sync replicas.
+    fn shortage(&self) -> Option<PartitionRequestError> {
+        self.partitions.with_metadata(|metadata| {
+            let (_, topic) = metadata.topic_named(&self.topic)?;
+            let partition = topic.partitions.get(to_usize(self.number))?;
+            let (in_sync, min_in_sync) =
+                (partition.in_sync.len(), partition.min_in_sync(topic.spec.min_in_sync));
+            (in_sync < min_in_sync)
+                .then_some(PartitionRequestError::NotEnoughReplicas { in_sync, min_in_sync })
+        })
+    }
+
+    fn situation(&self) -> Situation {
+        (self.route().ok(), self.shortage().is_some())
+    }
 }
+
+/// What the metadata shows of a partition: its leader, and whether too few replicas are in sync.
+type Situation = (Option<Route>, bool);
 
 /// The log for which a request is meant. By default, that is the log which the first attempt finds, under any leader.
 #[derive(Clone, Copy, Default)]
@@ -63,36 +94,77 @@ pub(super) struct RequestOutcome {
 /// A request in progress.
 pub(super) struct LeaderRequest {
     question: Question,
+    /// The records, if the question appends a batch.
+    payload: Option<Payload>,
     expected: Expected,
     call: PartitionCall,
     route: Option<Route>,
     state: State,
     /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
     checks_at: Instant,
-    has_failed: bool,
+    /// Length of the last pause; zero until an attempt has failed.
+    pause: Duration,
+    /// Whether the leader has refused the batch, and has not admitted it since.
+    is_refused: bool,
 }
 
 enum State {
     Waiting(Ticket),
-    Pausing(Instant),
+    /// Waits for the answer to whether the leader admits the batch.
+    Probing(Ticket),
+    /// Waits until a time, or until the situation changes.
+    Pausing(Instant, Situation),
     Ended(Option<ClusterId>, Result<Answer, Unanswered>),
 }
 
+/// A batch, before its first attempt.
+pub(super) struct NewBatch {
+    pub(super) payload: Payload,
+    /// The batch in flight that it must follow.
+    pub(super) before: Option<Stamp>,
+    /// Time during which it may be sent again once a node may have written it.
+    pub(super) repeats_for: Duration,
+    /// Whether the partition has refused the last batch.
+    pub(super) is_refused: bool,
+}
+
 impl LeaderRequest {
-    /// Sends the first attempt. `repeats_for` is the time during which a batch may be sent again once a node may have written it.
+    /// Sends the first attempt of a question that is safe to repeat.
     pub(super) fn begin(
         target: &Target,
         expected: Expected,
         question: Question,
         until: time::Instant,
+    ) -> LeaderRequest {
+        let mut request = LeaderRequest::new(expected, question, until, Duration::MAX);
+        request.attempt(target, None);
+        request
+    }
+
+    /// Sends the first attempt of a question that appends a batch.
+    pub(super) fn begin_batch(
+        target: &Target,
+        question: Question,
+        until: time::Instant,
+        batch: NewBatch,
+    ) -> LeaderRequest {
+        let mut request = LeaderRequest::new(Expected::default(), question, until, batch.repeats_for);
+        request.payload = Some(batch.payload);
+        request.is_refused = batch.is_refused && batch.before.is_none();
+        request.attempt(target, batch.before);
+        request
+    }
+
+    fn new(
+        expected: Expected,
+        question: Question,
+        until: time::Instant,
         repeats_for: Duration,
     ) -> LeaderRequest {
-        let call = PartitionCall::new(&question.plain(), until, repeats_for);
-        let (state, checks_at) = (State::Pausing(Instant::now()), Instant::now());
-        let mut request =
-            LeaderRequest { question, expected, call, route: None, state, checks_at, has_failed: false };
-        request.attempt(target);
-        request
+        let (call, now) = (PartitionCall::new(&question.plain(), until, repeats_for), Instant::now());
+        let (state, checks_at) = (State::Pausing(now, Situation::default()), now);
+        let (payload, route, pause, is_refused) = Default::default();
+        LeaderRequest { question, payload, expected, call, route, state, checks_at, pause, is_refused }
     }
 
     pub(super) fn question(&self) -> &Question {
@@ -101,13 +173,19 @@ impl LeaderRequest {
 
     /// Returns whether an attempt has failed.
     pub(super) fn has_failed(&self) -> bool {
-        self.has_failed
+        !self.pause.is_zero() || self.is_refused || matches!(self.result(), Some(Err(_)))
     }
 
-    fn attempt(&mut self, target: &Target) {
+    /// Returns the number of records in the batch.
+    pub(super) fn count(&self) -> u32 {
+        self.payload.as_ref().map_or(0, Payload::count)
+    }
+
+    /// Makes an attempt. A batch must follow the one `before` it, if that is still in flight.
+    fn attempt(&mut self, target: &Target, before: Option<Stamp>) {
         if target.partitions.client().has_reached(Stage::Stopping) {
             let result = self.call.not_sent(ClientError::Closed.into()).map(Err);
-            return self.continue_with(None, result);
+            return self.continue_with(target, None, result);
         }
         if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
             return self.state = State::Ended(None, Err(unanswered));
@@ -119,95 +197,177 @@ impl LeaderRequest {
             }
             Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
                 let fenced = PartitionRequestError::EpochFenced { current: route.epoch };
-                return self.continue_with(None, Some(Err(Unanswered::Refused(fenced))));
+                return self.continue_with(target, None, Some(Err(Unanswered::Refused(fenced))));
             }
-            Ok(_) if is_alone && matches!(self.question, Question::After(..)) => {
-                return self.continue_with(None, None);
-            }
+            Ok(_) if is_alone && before.is_some() => return self.continue_with(target, None, None),
             Ok(_) if is_alone && matches!(self.question, Question::Delete(_)) => {
                 ClientError::NotUpgraded("deleting records needs feature level 5".to_owned()).into()
             }
-            Ok(route) => {
-                let addressed = Addressed {
-                    partition: route.partition,
-                    epoch: route.epoch,
-                    question: self.question.clone(),
-                };
-                self.state =
-                    State::Waiting(target.partitions.exchanges().send(&route.address, addressed, is_alone));
-                self.checks_at = Instant::now() + CHECK_INTERVAL;
-                return self.route = Some(route);
-            }
+            Ok(route) => return self.send(target, route, before, is_alone),
             Err(error) => error,
         };
         let result = self.call.not_sent(error).map(Err);
-        self.continue_with(None, result);
+        self.continue_with(target, None, result);
+    }
+
+    /// Sends the question to a leader, unless that would refuse it.
+    fn send(&mut self, target: &Target, route: Route, before: Option<Stamp>, is_alone: bool) {
+        let acks = self.question.produce().map(|produce| produce.acks);
+        // The leader can still confirm a batch that it has committed.
+        if acks == Some(Acks::All)
+            && let Some(shortage) = target.shortage().filter(|_| self.call.certain_failure().is_some())
+        {
+            self.call.held_back(&shortage);
+            return self.continue_with(target, None, None);
+        }
+        self.is_refused &= self.route.as_ref().is_none_or(|last| *last == route);
+        let bytes = self.payload.as_ref().map_or(0, Payload::bytes);
+        let send = |question, payload| {
+            let addressed = Addressed { partition: route.partition, epoch: route.epoch, question };
+            target.partitions.exchanges().send(&route.address, addressed, payload, is_alone)
+        };
+        self.state = match acks
+            .filter(|_| self.is_refused && bytes > SMALL_BYTES && target.partitions.has_fencing())
+        {
+            Some(acks) => State::Probing(send(Question::Admits(acks, saturating_u32(bytes)), None)),
+            None => State::Waiting(send(self.question.clone().after(before), self.payload.clone())),
+        };
+        self.checks_at = Instant::now() + CHECK_INTERVAL;
+        self.route = Some(route);
     }
 
     /// Ends the request with its result, or prepares the next attempt.
-    fn continue_with(&mut self, cluster: Option<ClusterId>, result: Option<Result<Answer, Unanswered>>) {
-        self.has_failed |= !matches!(result, Some(Ok(_)));
-        // The next attempt is made only when the caller waits for it, after the batch before this one has ended.
-        if let (Question::After(..), None) = (&self.question, &result) {
-            self.question = Question::Plain(self.question.plain());
-        }
-        self.state =
-            result.map_or_else(|| State::Pausing(Instant::now() + PAUSE), |it| State::Ended(cluster, it));
+    fn continue_with(
+        &mut self,
+        target: &Target,
+        cluster: Option<ClusterId>,
+        result: Option<Result<Answer, Unanswered>>,
+    ) {
+        self.state = match result {
+            Some(result) => State::Ended(cluster, result),
+            None => {
+                let situation = target.situation();
+                // The metadata may have named another leader while the attempt was on its way.
+                let is_new = situation.0.is_some()
+                    && self.route.is_some()
+                    && situation.0 != self.route
+                    && !situation.1;
+                self.pause = if is_new { PAUSES[0] } else { (self.pause * 2).clamp(PAUSES[0], PAUSES[1]) };
+                State::Pausing(Instant::now() + self.pause, situation)
+            }
+        };
     }
 
-    fn answered(&mut self, (cluster, outcome): Outcome) {
+    fn answered(&mut self, target: &Target, (cluster, mut outcome): Outcome) {
+        if matches!(self.state, State::Probing(_)) {
+            outcome = match outcome {
+                Ok(Reply::Told(Ok(_))) => {
+                    self.is_refused = false;
+                    return self.attempt(target, None);
+                }
+                Err(Failure::Lost(why)) => Err(Failure::NotSent(why)),
+                Ok(Reply::Unknown) => Err(Failure::NotSent("the node is overloaded".to_owned())),
+                refusal => refusal,
+            };
+        }
+        let is_answer = outcome.is_ok();
         let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
-        self.continue_with(cluster, result);
+        self.is_refused |= is_answer && result.is_none();
+        self.continue_with(target, cluster, result);
     }
 
     /// Waits until the request has ended. This is cancel safe.
     ///
-    /// With `patience`, the request is a read. It may take that long from now, and from the last records that its node has sent.
-    /// After that it fails, but stays in progress, so that a later call can still get the answer.
-    pub(super) async fn wait(
+    /// The request must be a read. It may take `patience` from now, and from the last records that its node has sent. After that
+    /// it fails, but stays in progress, so that a later call can still get the answer.
+    pub(super) async fn wait(&mut self, target: &Target, patience: Duration) -> Result<(), Unanswered> {
+        self.call.extend(target.partitions.client().now() + patience);
+        while self.result().is_none() {
+            self.advance(target, Some(patience)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next event of the request, such as an answer or the end of a pause. This is cancel safe.
+    pub(super) async fn advance(
         &mut self,
         target: &Target,
         patience: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.partitions.client();
-        if let Some(patience) = patience {
-            self.call.extend(client.now() + patience);
-        }
-        loop {
-            let deadline = client.wake_at(self.call.deadline());
-            let ticket = match &mut self.state {
-                State::Ended(..) => return Ok(()),
-                State::Waiting(ticket) => ticket,
-                State::Pausing(until) => {
-                    sleep_until(deadline.min(*until)).await;
-                    self.attempt(target);
-                    continue;
+        let deadline = client.wake_at(self.call.deadline());
+        let ticket = match &mut self.state {
+            State::Ended(..) => return Ok(()),
+            State::Waiting(ticket) | State::Probing(ticket) => ticket,
+            State::Pausing(until, situation) => {
+                tokio::select! {
+                    biased;
+                    () = sleep_until(deadline.min(*until)) => {}
+                    () = target.partitions.wait_until(|| target.situation() != *situation) => self.pause = PAUSES[0] / 2,
+                    () = client.reached(Stage::Stopping) => {}
                 }
-            };
-            if let Ok(outcome) =
-                timeout_at(deadline.min(self.checks_at), client.unless_closed(&mut *ticket)).await
-            {
-                let outcome = outcome.unwrap_or_else(|_| withdrawn(ticket, CLOSED));
-                self.answered(outcome);
-                continue;
+                self.attempt(target, None);
+                return Ok(());
             }
-            self.checks_at = Instant::now() + CHECK_INTERVAL;
-            if let Some((patience, progressed)) = patience.zip(ticket.progressed()) {
-                self.call.extend(client.now() + patience - progressed.elapsed());
-            }
-            let why = match (target.route().ok() == self.route, self.call.deadline() <= client.now()) {
-                (true, false) => continue,
-                (true, true) => "no answer in time",
-                (false, _) => "no answer before the leader changed",
-            };
-            if let (Some(route), Some(_), true) =
-                (&self.route, patience, self.call.deadline() <= client.now())
-            {
-                return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
-            }
-            let outcome = withdrawn(ticket, why);
-            self.answered(outcome);
+        };
+        if let Ok(outcome) =
+            timeout_at(deadline.min(self.checks_at), client.unless_closed(&mut *ticket)).await
+        {
+            let outcome = outcome.unwrap_or_else(|_| withdrawn(ticket, CLOSED));
+            self.answered(target, outcome);
+            return Ok(());
         }
+        self.checks_at = Instant::now() + CHECK_INTERVAL;
+        if let Some((patience, progressed)) = patience.zip(ticket.progressed()) {
+            self.call.extend(client.now() + patience - progressed.elapsed());
+        }
+        let why = match (target.route().ok() == self.route, self.call.deadline() <= client.now()) {
+            (true, false) => return Ok(()),
+            (true, true) => "no answer in time",
+            (false, _) => LEADER_CHANGED,
+        };
+        if let (Some(route), Some(_), true) = (&self.route, patience, self.call.deadline() <= client.now()) {
+            return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
+        }
+        let outcome = withdrawn(ticket, why);
+        self.answered(target, outcome);
+        Ok(())
+    }
+
+    /// Sends a batch again at once if its attempt has failed, behind the one `before` it. Returns whether it is now on its way, or
+    /// written.
+    pub(super) fn resume(&mut self, target: &Target, before: Option<Stamp>) -> bool {
+        if let State::Waiting(ticket) = &mut self.state {
+            let is_outdated = target.route().ok() != self.route;
+            if let Some(outcome) =
+                ticket.outcome().or_else(|| is_outdated.then(|| withdrawn(ticket, LEADER_CHANGED)))
+            {
+                self.answered(target, outcome);
+            }
+        }
+        if matches!(self.state, State::Pausing(..)) {
+            self.is_refused = false;
+            self.attempt(target, before);
+        }
+        matches!(self.state, State::Waiting(_) | State::Ended(_, Ok(_)))
+    }
+
+    /// Drops all but the last `kept` records of the batch if no leader can have written it, and returns why none has.
+    pub(super) fn keep_last(&mut self, target: &Target, kept: usize) -> Option<String> {
+        if let State::Waiting(ticket) = &mut self.state
+            && let Some(outcome) = ticket.outcome()
+        {
+            self.answered(target, outcome);
+        }
+        let reason = self.call.certain_failure()?;
+        match &self.state {
+            State::Waiting(ticket) if !ticket.keep_last(kept) => return None,
+            State::Ended(..) => return None,
+            State::Waiting(_) | State::Probing(_) | State::Pausing(..) => {
+                self.payload.as_mut()?.keep_last(kept)
+            }
+        }
+        Some(if self.pause.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
     }
 
     /// Returns the result, once the request has ended.
@@ -215,7 +375,13 @@ impl LeaderRequest {
         if let State::Ended(_, result) = &self.state { Some(result) } else { None }
     }
 
-    /// Takes the result after [`wait`](Self::wait) has succeeded.
+    /// Returns a copy of the outcome, once the request has ended.
+    pub(super) fn outcome(&self) -> Option<RequestOutcome> {
+        let State::Ended(cluster, result) = &self.state else { return None };
+        Some(RequestOutcome { route: self.route.clone(), cluster: *cluster, result: result.clone() })
+    }
+
+    /// Takes the result of a request that has ended.
     pub(super) fn end(self) -> RequestOutcome {
         let State::Ended(cluster, result) = self.state else { unreachable!("the request has ended") };
         RequestOutcome { route: self.route, cluster, result }

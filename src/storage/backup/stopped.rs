@@ -53,7 +53,7 @@ pub fn back_up_with(
     // It only supplies the report.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
-    let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
+    let (snapshot, logs) = (snapshot.ok_or(StartError::SnapshotMissing)?, logs.without_tombstones());
     let (last, partitions) =
         (entries.last().map_or(snapshot.at, |entry| entry.at).index, logs.iter().count());
     let mut writer =

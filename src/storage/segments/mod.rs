@@ -89,7 +89,7 @@ use crate::base::id::PartitionId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::{lock, to_u64};
 use crate::node::{Durable, WriteBatch};
-use crate::partition::log::{Logs, Read, Room, What};
+use crate::partition::log::{self, Logs, Read, Room};
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 
@@ -300,7 +300,7 @@ impl<F: Folder> SegmentStorage<F> {
             at: snapshot.at,
             membership: snapshot.membership.clone(),
         };
-        if batch.logs.iter().any(|change| matches!(change.what, What::Append(_))) {
+        if batch.logs.iter().any(log::Change::adds_records) {
             self.make_room_for_records(batch)?;
         }
         let is_emptied = self.move_some(&mut writing)?;

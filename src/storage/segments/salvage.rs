@@ -97,7 +97,7 @@ impl<F: Folder> Salvage<F> {
     /// [`Storage::read`] can read all of these batches.
     #[must_use]
     pub fn logs(&self) -> Logs<()> {
-        self.logs.map(|_| ())
+        self.logs.map(|_| ()).without_tombstones()
     }
 
     fn pass(&mut self, gap: &Gap) {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
 
-use super::metadata::moves_wait;
 use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
@@ -116,10 +115,6 @@ impl Checkers {
             .any(|node| *node > shape.founders() && shape.peers(*node).iter().all(|it| absent.contains(it)))
         {
             self.exempt(Exemption::StrandedNewcomer);
-        }
-        let newest = newest_metadata(&self.copies, &self.metadata);
-        if newest.is_some_and(|metadata| moves_wait(metadata, &self.removed().collect())) {
-            self.exempt(Exemption::MovesWait);
         }
     }
 

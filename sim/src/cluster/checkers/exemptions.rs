@@ -36,7 +36,6 @@ impl fmt::Display for Ground {
 }
 
 const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
-const RECORDS: Ground = Ground::Open("a replicated start, producer epochs and fair shares for records");
 const STATE_ON_DISK: Ground = Ground::Open("state on disk for SQL");
 const ACCESS: Ground = Ground::Open("rights and certificates that change");
 const ALL_CALLS: Ground = Ground::Open("one generator and one model for all calls");
@@ -109,11 +108,8 @@ exemptions! {
         manual("embedding", "The client of a removed node is denied"),
     SessionsFull "a client gets no session"
         manual("consensus", "A full table rejects new sessions."),
-    RecordsMayBeLost "a partition is not judged after a possible loss" RECORDS,
-    AnyDeletion "a deletion is not judged, and waits until retries end" RECORDS,
-    MovesWait "one partition out of sync excuses all drains" RECORDS,
-    UnprovedRecords "an answer needs no proof while its partition cannot commit" RECORDS,
-    LoadYields "producers use an eighth of a slow link" RECORDS,
+    RecordsMayBeLost "records that the winner of an unclean election lacks are lost, and may be processed twice"
+        manual("partitions", "An *unclean election* chooses a replica that may lack committed records, and those records are lost."),
     LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world"
         manual("limits", "Below feature level 6, the lost nodes must stay away."),
     SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule"
@@ -165,7 +161,6 @@ impl Exemption {
             (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
             (Exemption::UnboundedStorage, true),
             (Exemption::HoldersKeepRights, shape.restricts),
-            (Exemption::LoadYields, has_records && shape.link_kbits > 0),
             (Exemption::CarefulClients, true),
             (Exemption::UnevenClocks, !scenario.has_even_clocks()),
             (Exemption::LargeRun, shape.is_crowded()),

@@ -159,21 +159,9 @@ impl MetadataRules {
     }
 }
 
-/// Checks whether a partition has no leader or has a replica out of sync. No partition moves meanwhile.
-pub(super) fn moves_wait(metadata: &Metadata, gone: &BTreeSet<u64>) -> bool {
-    let is_whole = |partition: &Partition| {
-        let is_out = |node: &NodeId| gone.contains(&node.value()) || partition.in_sync.contains(node);
-        partition.leader.is_some() && partition.replicas.iter().all(is_out)
-    };
-    !metadata.all_partitions().all(|(_, partition)| is_whole(partition))
-}
-
 /// Returns a description of a partition that should have moved: it is still on a draining or removed node, although
 /// other nodes could take it.
 fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
-    if moves_wait(metadata, gone) {
-        return None;
-    }
     let takes =
         |(_, record): &(NodeId, &NodeRecord)| record.state == NodeState::Active && !record.is_draining;
     let takers = metadata.nodes().filter(takes).count();
@@ -181,7 +169,10 @@ fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
     for (node, _) in metadata.nodes().filter(leaves) {
         let could_move = |id: &PartitionId| {
             let needed = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
-            metadata.partition(*id).is_some_and(|found| found.replicas.len().max(needed) <= takers)
+            // Only a leader can supply a copy.
+            metadata
+                .partition(*id)
+                .is_some_and(|found| found.leader.is_some() && found.replicas.len().max(needed) <= takers)
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {
             return Some(format!("node {node} drains, or was removed, and still holds partition {id}"));

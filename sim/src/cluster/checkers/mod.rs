@@ -1101,6 +1101,9 @@ impl Checkers {
             | ClientResponse::Record { .. }
             | ClientResponse::Unwritten(_)
             | ClientResponse::Trimmed { .. }
+            | ClientResponse::MayDelete { .. }
+            | ClientResponse::Deleted { .. }
+            | ClientResponse::Skipped { .. }
             | ClientResponse::Diverged(_)
             | ClientResponse::Reordered(_) => self.records.told(node, told),
         }

@@ -342,7 +342,11 @@ impl Coverage {
         if batch.entries.len() > 1 {
             reachable!(self, EntriesGrouped);
         }
-        if batch.logs.iter().any(|change| matches!(change.what, What::Trim(_))) {
+        if batch
+            .logs
+            .iter()
+            .any(|change| matches!(change.what, What::Trim(_)) && change.partition.tombstones_of().is_none())
+        {
             reachable!(self, LogTrimmed);
         }
         let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) else { return };

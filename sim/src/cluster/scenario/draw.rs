@@ -39,8 +39,8 @@ const KNOBS: [(Knob, u64, u64); 22] = [
 ];
 
 /// The same for the knobs that only runs with partitions draw.
-const RECORD_KNOBS: [(Knob, u64, u64); 2] =
-    [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6)];
+const RECORD_KNOBS: [(Knob, u64, u64); 3] =
+    [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6), (Knob::ReadAheadBytes, 500, 50_000)];
 
 impl Shape {
     /// Draws the application, the speed of hosts and links, and a period of rest.

@@ -138,7 +138,7 @@ impl Embedder {
             let mut past = lock(&self.past);
             past.sent += 1;
             let record =
-                Record { key: None, value: format!("record {}/{} ", actor.number, past.sent).into() };
+                Record { key: None, value: format!("result {}/{} ", actor.number, past.sent).into() };
             let sending =
                 records::send(actor.clone(), Arc::clone(&producer), topic.clone(), Acks::All, None, record);
             self.in_flight.spawn(async { _ = sending.await });

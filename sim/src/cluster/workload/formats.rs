@@ -44,6 +44,18 @@ pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
     codec::decode(command.get(1..).filter(|_| is_transaction(command))?).ok()
 }
 
+/// Returns the start of the value of a record, for a producer that sends its records in the order of their numbers.
+pub(super) fn ordered_value(producer: u64, number: u64) -> Vec<u8> {
+    format!("record {producer}/{number} ").into_bytes()
+}
+
+/// Returns the producer and the number of a record whose value is an [`ordered_value`].
+pub(crate) fn origin_of(value: &[u8]) -> Option<(u64, u64)> {
+    let word = value.strip_prefix(b"record ")?.split(|byte| *byte == b' ').next()?;
+    let (producer, number) = str::from_utf8(word).ok()?.split_once('/')?;
+    producer.parse().ok().zip(number.parse().ok())
+}
+
 /// Decodes the bytes of a batch of either kind.
 pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
     records::decode(

@@ -16,19 +16,18 @@ use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Caller;
 use rivven_cluster::partition::records::{self, OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::partition::replicas::exchange::FENCING;
 use rivven_cluster::primitives::{lock, to_usize};
+use rivven_cluster::time::WallSeconds;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::formats::FORMAT;
+use super::formats::{FORMAT, ordered_value};
 use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-
-/// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
-const LINK_SHARE: u64 = 8;
 
 /// Three producers and two consumers, in one process.
 pub struct Workload {
@@ -101,12 +100,11 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
             let producer = producers.entry(topic.clone()).or_insert_with_key(open);
-            let (is_spread, mut bytes) = (actor.one_in(4), 0);
+            let is_spread = actor.one_in(4);
             for _ in 0..=actor.below(4) {
                 sent += 1;
-                let mut value = format!("record {}/{sent} ", actor.number).into_bytes();
+                let mut value = ordered_value(actor.number, sent);
                 let padding = actor.below(actor.shape().record_bytes_max + 1);
-                bytes += padding;
                 value.resize(value.len() + to_usize(padding), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let (record, partition) =
@@ -115,9 +113,6 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
                     send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
                 pending.spawn(order.clone().check(actor.clone(), sent, sending));
             }
-            // Beyond the bandwidth of a link, no implementation could keep up.
-            let takes = (bytes * 8 * LINK_SHARE).checked_div(actor.shape().link_kbits).unwrap_or_default();
-            actor.pause(takes, takes + 1).await;
         }
         // A partition without a leader does not stop the records of the others at once.
         while pending.len() > 6 {
@@ -215,6 +210,8 @@ struct CheckedConsumer {
     sought_in: Option<PartitionId>,
     /// An offset that was committed at this time.
     seen: Option<(Instant, Offset)>,
+    /// The first record of a recent read, by its partition, offset and timestamp.
+    sample: Option<(PartitionId, Offset, WallSeconds)>,
 }
 
 /// Reads the next records of a random partition, again and again.
@@ -232,6 +229,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                     due: None,
                     sought_in: None,
                     seen: None,
+                    sample: None,
                 }
             };
             let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
@@ -250,7 +248,8 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                         reading.check_topic(&actor);
                     }
                 }
-                (3, Some(position)) => reading.delete_or_search(&actor, position.offset()).await,
+                (3, Some(position)) => reading.search(&actor, &manager, position.offset()).await,
+                (4, Some(position)) => reading.delete(&actor, &manager, &topic, &position).await,
                 (_, _) => reading.read(&actor).await,
             }
         }
@@ -259,19 +258,57 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
     }
 }
 
+/// Checks whether all records of the run are written at the feature level of fencing and tombstones.
+fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
+    actor.shape().upgrade_at == 0 && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
+}
+
 impl CheckedConsumer {
-    /// Deletes old records, whose producers have stopped retrying, or else searches for an offset.
-    async fn delete_or_search(&mut self, actor: &Actor, offset: Offset) {
-        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), offset));
-        if seen_at.elapsed() > actor.shape().retries_within() && actor.one_in(2) {
-            self.seen = None;
-            let deletion = self.consumer.delete_before(Offset::new(actor.below(old.value() + 1)));
-            if actor.call_with(self.needs.clone(), deletion).await.is_ok() {
-                actor.reach(Mark::RecordsDeleted);
-                self.check_topic(actor);
+    /// Deletes records that were read. Without tombstones, it waits until their producers have stopped retrying.
+    async fn delete(
+        &mut self,
+        actor: &Actor,
+        manager: &Arc<PartitionManager>,
+        topic: &str,
+        position: &RecordPosition,
+    ) {
+        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), position.offset()));
+        let read = match has_fencing(actor, manager) {
+            true => position.offset(),
+            false if seen_at.elapsed() > actor.shape().retries_within() => old.min(position.offset()),
+            false => return,
+        };
+        self.seen = None;
+        let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
+        actor.report(WorkloadEvent::Told(ClientResponse::MayDelete {
+            partition: position.partition(),
+            before,
+        }));
+        let deleted = if actor.one_in(2) {
+            let deleted = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
+            deleted.inspect(|_| self.check_topic(actor))
+        } else {
+            actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
+        };
+        if deleted.is_ok() {
+            actor.reach(Mark::RecordsDeleted);
+        }
+    }
+
+    /// Searches for the timestamp of a record that was read, or for an offset before `end`.
+    async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
+        if let Some((partition, offset, time)) =
+            self.sample.filter(|_| has_fencing(actor, manager) && actor.one_in(2))
+        {
+            let found = actor.call_with(self.needs.clone(), self.consumer.offset_at(time)).await;
+            if let Some(found) =
+                found.ok().filter(|found| offset < *found && self.consumer.partition() == Some(partition))
+            {
+                actor.report(WorkloadEvent::Told(ClientResponse::Skipped { partition, found }));
             }
             return;
         }
+        let old = Offset::new(actor.below(end.value() + 1));
         let mut wanted = None;
         let found = self.consumer.find_offset(|batch| {
             wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
@@ -305,6 +342,9 @@ impl CheckedConsumer {
                     actor.report(WorkloadEvent::Violated(Rule::Records, what));
                 }
                 self.due = records.last().map(|last| last.offset.next()).or(self.due);
+                if let Some(first) = records.first().filter(|_| self.sample.is_none() || actor.one_in(4)) {
+                    self.sample = Some((partition, first.offset, first.time));
+                }
                 report_records(actor, partition, &records);
             }
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}

@@ -36,6 +36,8 @@ const TICK: Duration = Duration::from_millis(5);
 
 pub(super) struct Cluster {
     pub(super) wire: Wire,
+    /// A node whose disk never has room for a batch.
+    overloaded: Option<u8>,
     seed: Seed,
     clock: PausedClock,
     /// Number of sockets that were opened.
@@ -91,10 +93,17 @@ fn leader_of(partition: u32) -> u8 {
 
 impl Cluster {
     /// Starts the nodes, and waits until they can host replicas.
-    pub(super) async fn start(mbits: u64, round_trip: Duration, seed: Seed) -> Cluster {
-        let (wire, clock) = (Wire::new(mbits, round_trip), PausedClock(Instant::now()));
-        let mut cluster =
-            Cluster { wire, seed, clock, sockets: 0, nodes: BTreeMap::new(), media: BTreeMap::new() };
+    pub(super) async fn start(wire: Wire, overloaded: Option<u8>, seed: Seed) -> Cluster {
+        let clock = PausedClock(Instant::now());
+        let mut cluster = Cluster {
+            wire,
+            overloaded,
+            seed,
+            clock,
+            sockets: 0,
+            nodes: BTreeMap::new(),
+            media: BTreeMap::new(),
+        };
         for host in 1..=FAR_NODE {
             cluster.start_node(host).await;
         }
@@ -125,7 +134,10 @@ impl Cluster {
             name(host),
             (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
         );
-        config.partitioning = Some(Partitioning::default());
+        let partitioning = config.partitioning.insert(Partitioning::default());
+        if self.overloaded == Some(host) {
+            partitioning.replicas.unwritten_bytes_max = 1;
+        }
         let (seams, own_client) = (self.environment(host, Some(PORT)), self.environment(host, None));
         let (storage, durable) = self.media.entry(host).or_default().open();
         let parts = Parts { seams, gossip: None, storage, durable, clock: self.clock };
@@ -157,16 +169,16 @@ impl Cluster {
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_topic(&self, partitions: u32, is_replicated: bool) {
-        let replicas = |leader| [id(leader)].into_iter().chain(is_replicated.then(|| id(FAR_NODE))).collect();
-        let assignments = (0..partitions).map(leader_of).map(replicas).collect();
+        let replicas = |leader| [leader].into_iter().chain(is_replicated.then_some(FAR_NODE)).collect();
+        self.create(TOPIC, (0..partitions).map(leader_of).map(replicas).collect(), 1).await;
+    }
+
+    /// Creates a topic with a partition on each of these lists of nodes.
+    pub(super) async fn create(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
         let (recovery, retention) = Default::default();
-        let spec = TopicSpec {
-            name: TOPIC.to_owned(),
-            replicas: 1 + u16::from(is_replicated),
-            min_in_sync: 1,
-            recovery,
-            retention,
-        };
+        let replicas = u16::try_from(hosts[0].len()).expect("there are three nodes");
+        let spec = TopicSpec { name: name.to_owned(), replicas, min_in_sync, recovery, retention };
+        let assignments = hosts.into_iter().map(|hosts| hosts.into_iter().map(id).collect()).collect();
         let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         created.expect("the cluster answers").answer.expect("the topic is valid");
     }

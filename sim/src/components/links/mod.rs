@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   node 1 ─┐                                   ┌─ node 3
-//!           ├── bandwidth, delay, short queue ──┤
+//!           ├───── bandwidth, delay, queue ─────┤
 //!   node 2 ─┘                                   └─ client
 //! ```
 //!
 //! Nodes 1 and 2 lead the partitions. The client produces or consumes, or node 3 catches up. Raft and the client's other requests
-//! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB. Later seeds also draw
-//! the round trip and the size of the records.
+//! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB and a queue of
+//! 50 ms. Later seeds also draw the round trip, the size of the records, a queue of 10 ms to 5 s, and a [`Neighbor`] in the client.
 //!
 //! | Invariant | Limit |
 //! |---|---|
@@ -17,9 +17,13 @@
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
+//! | A record of a quiet topic is written, and then read. | each within 500 ms, 3 round trips and the time of 1.25 MB |
+//! | Partitions that accept no records cost next to nothing. | within the limits above |
+//! | The records that a stalled member of a group receives. | less than the manager's budget |
 
 mod cluster;
 mod disk;
+mod neighbors;
 mod wire;
 
 use core::fmt;
@@ -38,6 +42,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cluster::{Cluster, FAR_NODE, TOPIC, manager};
+use self::neighbors::Neighbor;
+use self::wire::Wire;
 use super::{Component, Outcome};
 use crate::kit::quic::entropy;
 use crate::kit::runtime::panics::caught;
@@ -64,6 +70,8 @@ pub struct Case {
     mbits: u64,
     round_trip: Duration,
     record_bytes: u64,
+    queue: Duration,
+    neighbor: Option<Neighbor>,
 }
 
 /// What a transfer has achieved.
@@ -93,11 +101,21 @@ impl Case {
             round_trip: Duration::from_millis([200, 2][digit(2)]),
             mbits: [2, 20, 200][digit(3)],
             record_bytes: 1000,
+            queue: Duration::from_millis(50),
+            neighbor: None,
         };
         let mut random = Seed::new(seed).stream("link", 0);
         let (round_trip, record_bytes) =
             (Duration::from_millis(random.between(2, 201)), 1000 << random.below(7));
-        if seed <= CORNERS { corner } else { Case { round_trip, record_bytes, ..corner } }
+        let queue = Duration::from_millis(10 << random.below(10));
+        let neighbor = match (corner.transfer, random.chance(1, 2)) {
+            (Transfer::CatchUp, _) => None,
+            (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
+            (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
+            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled),
+            (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
+        };
+        if seed <= CORNERS { corner } else { Case { round_trip, record_bytes, queue, neighbor, ..corner } }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
@@ -124,11 +142,12 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Case { transfer, partitions, mbits, round_trip, record_bytes } = self;
+        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor } = self;
         write!(
             f,
-            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, records of {record_bytes} bytes"
-        )
+            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue:?}, records of {record_bytes} bytes"
+        )?;
+        neighbor.map_or(Ok(()), |neighbor| write!(f, ", neighbor {neighbor:?}"))
     }
 }
 
@@ -153,7 +172,7 @@ impl Component for Links {
             entropy::begin(seed);
             let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
             let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(60);
+            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(120);
             let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
             runtime.block_on(async { timeout(limit, transfer).await })
         });
@@ -170,10 +189,15 @@ impl Component for Links {
 }
 
 async fn run(case: Case, seed: Seed) -> Measured {
-    let mut cluster = Cluster::start(case.mbits, case.round_trip, seed).await;
+    let overloaded = (case.neighbor == Some(Neighbor::Overloaded)).then_some(2);
+    let mut cluster =
+        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue), overloaded, seed).await;
     cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
     if case.transfer == Transfer::CatchUp {
         cluster.stop(FAR_NODE).await;
+    }
+    if let Some(neighbor) = case.neighbor {
+        neighbor.prepare(&mut cluster).await;
     }
     if case.transfer != Transfer::Produce {
         produce(manager(cluster.near_client()).await, case).await;
@@ -181,6 +205,10 @@ async fn run(case: Case, seed: Seed) -> Measured {
     let client = cluster.far_client();
     let partitions = manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
+    let mut neighbors = match case.neighbor {
+        Some(neighbor) => neighbor.start(&cluster, &partitions, case).await,
+        None => JoinSet::new(),
+    };
     let term = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
     let (before, mut missing) = (cluster.wire.sent(to_far), case.payload());
@@ -204,6 +232,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
         biased;
         () = transfer => {}
         () = keep_writing(&client, &mut slowest_write) => {}
+        Some(Err(failed)) = neighbors.join_next() => std::panic::resume_unwind(failed.into_panic()),
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");

@@ -19,8 +19,8 @@ use crate::kit::quic::socket::AlwaysWritable;
 const HEADER_BYTES: u64 = 28;
 /// Size of the largest packet that the link carries, in bytes.
 const MTU: u64 = 1500;
-/// Length of the link's queue: this many bytes, and those of this time.
-const QUEUE: (u64, Duration) = (32 * 1024, Duration::from_millis(50));
+/// Bytes that the link's queue holds beyond those of its time.
+const QUEUE_BYTES: u64 = 32 * 1024;
 
 /// The network of a run.
 #[derive(Clone, Debug)]
@@ -30,6 +30,8 @@ pub(super) struct Wire(Arc<Mutex<State>>);
 struct State {
     mbits: u64,
     delay: Duration,
+    /// Longest time for which a packet waits.
+    queue: Duration,
     /// For each direction of the link, the time until which it is busy, and the bytes that were sent to it.
     directions: [(Instant, u64); 2],
     mailboxes: BTreeMap<SocketAddr, Mailbox>,
@@ -56,11 +58,12 @@ fn is_far(address: SocketAddr) -> bool {
 }
 
 impl Wire {
-    pub(super) fn new(mbits: u64, round_trip: Duration) -> Wire {
+    pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration) -> Wire {
         let (delay, directions) = (round_trip / 2, [(Instant::now(), 0); 2]);
         Wire(Arc::new(Mutex::new(State {
             mbits,
             delay,
+            queue,
             directions,
             mailboxes: BTreeMap::new(),
             datagrams: 0,
@@ -84,7 +87,7 @@ impl State {
         let (now, time_of) = (Instant::now(), |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits));
         let (busy_until, sent) = &mut self.directions[usize::from(to_far)];
         *sent += bytes;
-        if bytes > MTU || *busy_until > now + time_of(QUEUE.0) + QUEUE.1 {
+        if bytes > MTU || *busy_until > now + time_of(QUEUE_BYTES) + self.queue {
             return None;
         }
         *busy_until = now.max(*busy_until) + time_of(bytes);

@@ -1,6 +1,7 @@
 //! `topic`: creates, configures, lists, describes, extends, trims and deletes topics, and elects leaders.
 
 mod elect;
+mod trim;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -251,7 +252,9 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             println!("topic {name} has {by} more partitions");
             client.close();
         }
-        Action::Trim { access, name, partition, before } => trim(access, name, *partition, *before).await?,
+        Action::Trim { access, name, partition, before } => {
+            trim::trim(access, name, *partition, *before).await?
+        }
         Action::Delete { access, name } => {
             let (client, manager) = access.partitions().await?;
             manager.delete_topic(name).await?;
@@ -260,19 +263,6 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
         }
         Action::Elect(options) => elect::elect(options).await?,
     }
-    Ok(())
-}
-
-async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {
-    let (client, manager) = access.partitions().await?;
-    let count = manager.partitions(name)?;
-    if partition >= count {
-        return Err(Failure(format!("topic {name} has no partition {partition}, only 0 to {}", count - 1)));
-    }
-    let mut consumer = Consumer::new(Arc::new(manager), name, partition, StartAt::Earliest);
-    let start = consumer.delete_before(Offset::new(before)).await?;
-    println!("partition {partition} of topic {name} starts at offset {start}");
-    client.close();
     Ok(())
 }
 

@@ -150,7 +150,9 @@ impl Rank {
             | PeerMessage::ProbeAnswer { .. }
             | PeerMessage::Snapshot(SnapshotMessage::Part { .. })
             | PeerMessage::StateTransfer(StateMessage::Piece(..))
-            | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(_)) | Traffic::Echo(_))
+            | PeerMessage::Replicas(
+                Traffic::Replication(io::Message::Fetched(_)) | Traffic::Echo(_) | Traffic::Restart(_),
+            )
             | PeerMessage::Repair(RepairMessage::Answer(..))
             | PeerMessage::Introduction(_)
             | PeerMessage::Behind

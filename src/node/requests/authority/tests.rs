@@ -31,7 +31,7 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
-use crate::partition::replicas::traffic::WindowProbe;
+use crate::partition::replicas::traffic::{Restart, WindowProbe};
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{self, Step};
 
@@ -200,6 +200,9 @@ fn questions(fixture: &Fixture) -> Rows {
         Question::Range(..) => Question::Range(CONSUME, offset), WITH_GRANT;
         Question::Epoch(_) => Question::Epoch(CONSUME), WITH_GRANT;
         Question::Delete(_) => Question::Delete(offset), WITH_GRANT;
+        Question::Fencing(..) => Question::Fencing(None, produce()), WITH_GRANT;
+        Question::Admits(..) => Question::Admits(Acks::All, 1), WITH_GRANT;
+        Question::Search(_) => Question::Search(Default::default()), WITH_GRANT;
     }
 }
 
@@ -324,6 +327,7 @@ fn every_message_against_every_node() {
     let probe = Probe { node: other, boot: call.boot, sent_micros: 1 };
     let window_probe = WindowProbe { session: NodeEpoch::default(), number: 1 };
     let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
+    let restart = Restart { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
     let (lineage, address) = ("1.0.0".parse().unwrap(), name(77));
     let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_answer: true, knows_recipient: false };
@@ -353,6 +357,7 @@ fn every_message_against_every_node() {
         PeerMessage::ProbeAnswer { .. } => PeerMessage::ProbeAnswer { probe, commit: None }, UNLESS_REMOVED;
         PeerMessage::Replicas(Traffic::Probe(_)) => PeerMessage::Replicas(Traffic::Probe(window_probe)), OF_MEMBERS;
         PeerMessage::Replicas(Traffic::Echo(_)) => PeerMessage::Replicas(Traffic::Echo(window_probe)), UNLESS_REMOVED;
+        PeerMessage::Replicas(Traffic::Restart(_)) => PeerMessage::Replicas(Traffic::Restart(restart.clone())), UNLESS_REMOVED;
         PeerMessage::Repair(RepairMessage::Request(_)) => PeerMessage::Repair(RepairMessage::Request(repair.clone())), OF_MEMBERS;
         PeerMessage::Repair(RepairMessage::Answer(..)) => PeerMessage::Repair(RepairMessage::Answer(repair, Vec::new())), UNLESS_REMOVED;
         PeerMessage::Introduction(_) => PeerMessage::Introduction(introduction), UNLESS_REMOVED;

@@ -14,8 +14,6 @@ use core::mem::discriminant;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use tokio::sync::OwnedSemaphorePermit;
-
 use crate::base::flow::PIECES;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
@@ -26,6 +24,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume};
 use crate::quic::Route;
+use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::{Expected, LeaderRequest, RequestOutcome, Target};
 
 /// The requests in progress.
@@ -40,19 +39,19 @@ pub(super) struct Fetcher {
 struct Prefetch {
     request: LeaderRequest,
     until: Offset,
-    /// Its share of the manager's memory for reading ahead, in bytes.
-    memory: OwnedSemaphorePermit,
+    /// Its part of the manager's memory.
+    memory: Reservation,
 }
 
 /// Sends a read, which may wait for records beyond the client's timeout.
 pub(super) fn begin(target: &Target, expected: Expected, question: Question) -> LeaderRequest {
     let until = target.partitions.client().now() + patience(target, &question);
-    LeaderRequest::begin(target, expected, question, until, Duration::MAX)
+    LeaderRequest::begin(target, expected, question, until)
 }
 
 /// Waits until a read has ended.
 pub(super) async fn wait(target: &Target, request: &mut LeaderRequest) -> Result<(), Unanswered> {
-    request.wait(target, Some(patience(target, request.question()))).await
+    request.wait(target, patience(target, request.question())).await
 }
 
 fn patience(target: &Target, question: &Question) -> Duration {
@@ -114,7 +113,7 @@ impl Fetcher {
             if first.first <= from {
                 return Ok(self.ahead.pop_front().map(|ahead| ahead.request.end()));
             }
-            let gap = range(from, first.first, ahead.memory.num_permits());
+            let gap = range(from, first.first, ahead.memory.bytes());
             self.next.take_if(|earlier| *earlier.question() != gap);
             wait(target, self.next.get_or_insert_with(|| begin(target, Expected::default(), gap))).await?;
             return Ok(self
@@ -130,6 +129,7 @@ impl Fetcher {
     pub(super) fn read_ahead(
         &mut self,
         target: &Target,
+        share: &MemoryShare,
         route: &Route,
         last: &[Batch],
         high_watermark: Offset,
@@ -145,12 +145,12 @@ impl Fetcher {
         let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let (bytes, records) = (batches * batch_bytes, to_u64(batches) * batch_records);
         let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
-        let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.num_permits()).sum();
+        let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.bytes()).sum();
         while from < high_watermark
             && (held < limit || self.ahead.len() < 2)
             && self.ahead.len() < 8 * PIECES
             && link.window().1
-            && let Some(memory) = target.partitions.memory_to_read_ahead(bytes)
+            && let Some(memory) = share.reserve_ahead(bytes)
         {
             let until = from.plus(records).min(high_watermark);
             let request =

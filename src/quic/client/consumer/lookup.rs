@@ -1,6 +1,7 @@
 //! Requests of a [`Consumer`] that do not move it: offsets, searches and deletions.
 
 use core::time::Duration;
+use std::sync::Arc;
 
 use super::{ConsumeFailure, Consumer, fetcher, whole_batch};
 use crate::base::id::{LeaderEpoch, NodeId, Offset};
@@ -10,6 +11,7 @@ use crate::client::{Discontinuity, PartitionError, Reader, RecordPosition, Start
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::quic::PartitionManager;
 use crate::quic::client::leader_request::{Expected, RequestOutcome};
 
 /// Time for which a search waits until a new leader knows that a record is committed.
@@ -28,6 +30,26 @@ pub struct Offsets {
     pub followers: Vec<(NodeId, Offset)>,
 }
 
+impl PartitionManager {
+    /// Deletes the records before a position for all consumers, and returns the new start of the log.
+    ///
+    /// Pass the position of a consumer, of a group's batch or from [`GroupPositions`](crate::client::GroupPositions). The call
+    /// deletes nothing unless the log is the one in which that position was read. Otherwise it works like
+    /// [`Consumer::delete_before`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::delete_before`].
+    #[doc(alias("truncate", "trim"))]
+    pub async fn delete_records(
+        self: &Arc<Self>,
+        topic: &str,
+        before: &RecordPosition,
+    ) -> Result<Offset, ConsumeFailure> {
+        Consumer::resume(Arc::clone(self), topic, before.clone()).delete_before(before.offset()).await
+    }
+}
+
 impl Consumer {
     /// Fetches the start, the high watermark and the end of the partition's log from its leader.
     ///
@@ -39,17 +61,37 @@ impl Consumer {
         offsets_in(self.ask(Question::Plain(PartitionRequest::Offsets)).await?)
     }
 
-    /// Returns the offset of the first record that was written at or after `time`, or the high watermark if there is none.
+    /// Returns an offset from which the consumer gets all records that were written at or after `time`.
     ///
-    /// Pass the result to [`seek`](Self::seek). The time is that of the leader's clock, in whole seconds. A record without a
-    /// timestamp counts as late enough.
+    /// Pass the result to [`seek`](Self::seek). It is the high watermark if there is no such record. The time is that of the
+    /// leader's clock. The result errs on the early side: it can include up to two seconds before `time`, and adjacent records
+    /// whose timestamps are missing or were taken from a slower clock than earlier ones.
     ///
     /// # Errors
     ///
     /// Fails like [`Consumer::next`].
     #[doc(alias("offsets_for_times", "timestamp"))]
+    #[expect(clippy::disallowed_types, reason = "the time is an argument")]
+    pub async fn offset_at_time(&mut self, time: std::time::SystemTime) -> Result<Offset, ConsumeFailure> {
+        let unix = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        self.offset_at(WallSeconds::from_unix(unix.as_secs())).await
+    }
+
+    /// Like [`Consumer::offset_at_time`], for the [timestamp](crate::client::Consumed::time) of a record.
+    ///
+    /// These seconds count from 2020. [`WallSeconds::from_unix`] converts those that `consume --json` prints.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
     pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
-        self.find_offset(|batch| time <= batch.time).await
+        // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
+        let time = WallSeconds(time.0.saturating_sub(1));
+        let part = match self.target.partitions.has_fencing() {
+            true => offsets_in(self.ask(Question::Search(time)).await?)?,
+            false => self.offsets().await?,
+        };
+        self.bisect(part, |batch| time <= batch.time).await
     }
 
     /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
@@ -62,9 +104,17 @@ impl Consumer {
     /// Fails like [`Consumer::next`].
     pub async fn find_offset(
         &mut self,
+        is_late_enough: impl FnMut(&Batch) -> bool,
+    ) -> Result<Offset, ConsumeFailure> {
+        let all = self.offsets().await?;
+        self.bisect(all, is_late_enough).await
+    }
+
+    async fn bisect(
+        &mut self,
+        Offsets { start: mut low, high_watermark: mut high, .. }: Offsets,
         mut is_late_enough: impl FnMut(&Batch) -> bool,
     ) -> Result<Offset, ConsumeFailure> {
-        let Offsets { start: mut low, high_watermark: mut high, .. } = self.offsets().await?;
         while low < high {
             let from = Offset::new(low.value().midpoint(high.value()));
             let consume = Consume { from, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
@@ -93,8 +143,8 @@ impl Consumer {
 
     /// Deletes the records before `offset` for all consumers, and returns the new start of the log.
     ///
-    /// Only whole batches are deleted, so the log may start before `offset`. The call returns when all in-sync replicas have the
-    /// new start. It needs feature level 5, and is safe to repeat.
+    /// Only whole batches are deleted, so the log may start before `offset`. The call returns when the deletion is
+    /// committed like a record, so it needs `min_in_sync` replicas. It also needs feature level 5, and is safe to repeat.
     ///
     /// If the consumer has a position, the offset refers to the log that it has read. The call validates the position like
     /// [`Consumer::next`], and deletes nothing in a log that has diverged from it, in a recreated topic or in another cluster.
@@ -103,7 +153,7 @@ impl Consumer {
     ///
     /// Returns [`PartitionRequestError::OutOfRange`] if `offset` is beyond the high watermark. Otherwise fails like
     /// [`Consumer::next`]; after [`ConsumeFailure::TooLate`], the records may have been deleted.
-    #[doc(alias("delete_records", "truncate", "trim"))]
+    #[doc(alias("truncate", "trim"))]
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
         let client = self.target.partitions.client().clone();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;

@@ -1,5 +1,6 @@
 //! [`Consumer`]: reads the committed records of a partition in order.
 
+mod budgeted;
 mod fetcher;
 mod lookup;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::fetcher::Fetcher;
+use super::budget::{MemoryShare, READ_BYTES};
 use super::leader_request::{RequestOutcome, Target};
 use super::lifecycle::Stage;
 use crate::application::state_machine::catch_panic;
@@ -30,7 +32,7 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Longest time that a node waits.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
-pub(super) const BYTES: u32 = 1024 * 1024;
+const BYTES: u32 = READ_BYTES[1];
 
 /// Adds what a caller wants of a batch, from an offset on, to its result.
 type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
@@ -140,6 +142,10 @@ impl From<Unanswered> for ConsumeFailure {
 pub struct Consumer {
     target: Target,
     fetcher: Fetcher,
+    /// The memory for what it reads ahead.
+    share: MemoryShare,
+    /// Memory that its last records have taken, if they were read within a share.
+    last_bytes: usize,
     /// The last high watermark that a leader has reported.
     high_watermark: Offset,
     /// ID of the partition, known after the first request.
@@ -159,6 +165,8 @@ impl Consumer {
         from: StartAt,
     ) -> Consumer {
         Consumer {
+            share: partitions.memory_share(1),
+            last_bytes: 0,
             target: Target { partitions, topic: topic.into(), number: partition },
             fetcher: Fetcher::default(),
             high_watermark: Offset::default(),
@@ -259,11 +267,7 @@ impl Consumer {
         self.read(BYTES, wait.min(WAIT_MAX), whole_batch).await
     }
 
-    pub(super) async fn read_records(
-        &mut self,
-        bytes: u32,
-        wait: Duration,
-    ) -> Result<Vec<Consumed>, ConsumeFailure> {
+    async fn read_records(&mut self, bytes: u32, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
         self.read(bytes, wait, records_of).await
     }
 
@@ -350,7 +354,7 @@ impl Consumer {
                 if let Ok(Answer::Consumed { batches, high_watermark }) = &answer {
                     self.high_watermark = *high_watermark;
                     if cluster.is_some() && bytes > 1 {
-                        self.fetcher.read_ahead(&self.target, &route, batches, *high_watermark);
+                        self.fetcher.read_ahead(&self.target, &self.share, &route, batches, *high_watermark);
                     }
                 }
                 Ok(Some(decoded))

@@ -30,8 +30,10 @@ impl Lags {
         self.set(number, Some((first, end)));
     }
 
-    pub(super) fn note_end(&mut self, number: u32, end: Offset) {
-        self.set(number, self.of.get(&number).map(|(next, known)| (*next, end.max(*known))));
+    /// Notes the end of a partition. Reading begins at `first`, unless it has begun already.
+    pub(super) fn note_end(&mut self, number: u32, first: Offset, end: Offset) {
+        let (next, known) = self.of.get(&number).copied().unwrap_or((first, end));
+        self.set(number, Some((next, end.max(known))));
     }
 
     pub(super) fn note_delivered(&mut self, number: u32, next: Offset) {

@@ -13,14 +13,12 @@ use super::{GroupEvent, GroupFailure, Shared, State};
 use crate::base::machine::Machine as _;
 use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
 use crate::quic::client::Client;
-use crate::quic::client::consumer::BYTES;
+use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
 
 /// Pause after a failure, and between two looks at the number of partitions.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Bytes of records that the members of a group read ahead together, unless one batch of each partition is more.
-const READ_AHEAD_BYTES: u32 = 64 * 1024 * 1024;
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let client = shared.positions.partitions.client();
@@ -30,7 +28,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
         {
             let mut state = shared.state();
             state.has_uncommitted |= state.member.take().is_some_and(|(group, _)| group.has_uncommitted());
-            state.lags.clear();
+            // The lag of a member that hangs stays visible.
+            if !is_evicted(&shared, &state) || state.is_closing {
+                state.lags.clear();
+            }
             state.committed.get_or_insert(Err(ended.clone().err().unwrap_or(GroupFailure::Lost)));
             shared.wakes_program.notify_one();
             if state.is_closing || client.has_reached(Stage::Draining) {
@@ -62,7 +63,10 @@ fn is_evicted(shared: &Shared, state: &State) -> bool {
 async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let lease = shared.positions.map().lease(shared.options.settings.lifetime).await;
     let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
-    let mut session = Session { shared, lease, tasks: JoinSet::new(), readers: BTreeMap::new() };
+    shared.state().lags.clear();
+    let (partitions, topic) = (&shared.positions.partitions, &shared.positions.topic);
+    let memory = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
+    let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: BTreeMap::new() };
     let ended = session.drive().await;
     for number in session.readers.keys() {
         shared.news.send(GroupEvent::Lost(*number));
@@ -76,6 +80,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
 struct Session<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
+    memory: MemoryShare,
     /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
     /// Task of each reader, and the signal that lets it continue.
@@ -123,7 +128,7 @@ impl Session<'_> {
                         if let GroupOutput::Stop(number) = output {
                             state.lags.remove(number);
                         }
-                        self.carry_out(output, partitions);
+                        self.carry_out(output);
                     }
                 }
                 group.deadline().into_iter().chain(evicts_at).fold(client.now() + PAUSE, Ord::min)
@@ -145,7 +150,7 @@ impl Session<'_> {
         }
     }
 
-    fn carry_out(&mut self, output: GroupOutput, partitions: u32) {
+    fn carry_out(&mut self, output: GroupOutput) {
         let (shared, session) = (self.shared, self.lease.session().releasing());
         match output {
             GroupOutput::Scan(scan) => {
@@ -160,8 +165,8 @@ impl Session<'_> {
                 });
             }
             GroupOutput::Start { number, token, position } => {
-                let (continues, bytes) = (Arc::default(), BYTES.min(READ_AHEAD_BYTES / partitions.max(1)));
-                let reader = PartitionReader { shared: Arc::clone(shared), number, token, bytes };
+                let (continues, memory) = (Arc::default(), self.memory.clone());
+                let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
                 let task = self.tasks.spawn(reader.run(position, Arc::clone(&continues)));
                 self.readers.insert(number, (task, continues));
                 shared.news.send(GroupEvent::Gained(number));

@@ -27,6 +27,12 @@ pub struct GroupOptions {
     /// A member that exceeds it commits its processed records and leaves the group. It rejoins at its next call.
     #[doc(alias = "max_poll_interval")]
     pub poll_interval_max: Option<Duration>,
+    /// Whether it is an error that unread records of the group were deleted, by retention or by a client. Defaults to `false`.
+    ///
+    /// By default, the member reports an event and continues at the start of the log. With this option, it reads no more of that
+    /// partition until the group's position is [reset](crate::client::GroupPositions::reset).
+    #[doc(alias = "auto_offset_reset")]
+    pub stops_at_deletion: bool,
     pub(super) lookup: Option<Arc<Lookup>>,
 }
 
@@ -65,7 +71,13 @@ impl Default for GroupOptions {
 
 impl From<GroupSettings> for GroupOptions {
     fn from(settings: GroupSettings) -> GroupOptions {
-        GroupOptions { settings, records_max: 500, poll_interval_max: None, lookup: None }
+        GroupOptions {
+            settings,
+            records_max: 500,
+            poll_interval_max: None,
+            stops_at_deletion: false,
+            lookup: None,
+        }
     }
 }
 
@@ -73,6 +85,7 @@ impl fmt::Debug for GroupOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("GroupOptions");
         debug.field("settings", &self.settings).field("records_max", &self.records_max);
-        debug.field("poll_interval_max", &self.poll_interval_max).finish_non_exhaustive()
+        debug.field("poll_interval_max", &self.poll_interval_max);
+        debug.field("stops_at_deletion", &self.stops_at_deletion).finish_non_exhaustive()
     }
 }

@@ -9,6 +9,8 @@ use tokio::time::{sleep, timeout};
 use super::{GroupEvent, GroupFailure, Shared};
 use crate::base::id::{LogIndex, Offset};
 use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
+use crate::partition::replicas::io::PartitionRequestError;
+use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::consumer::{ConsumeFailure, Consumer};
 
 /// Time for which a node holds the read of a partition without new records.
@@ -22,8 +24,7 @@ pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
     pub(super) number: u32,
     pub(super) token: LogIndex,
-    /// Maximum size of one read.
-    pub(super) bytes: u32,
+    pub(super) memory: MemoryShare,
 }
 
 impl PartitionReader {
@@ -39,8 +40,12 @@ impl PartitionReader {
         // The first read after records does not wait, so that the member learns at once that it is at the end.
         let mut wait = Duration::ZERO;
         loop {
-            let records = match consumer.read_records(self.bytes, wait).await {
-                Ok(records) => records,
+            // A read that should not wait may still have to, for memory.
+            let first = consumer.position().map(RecordPosition::offset);
+            let read = consumer.next_in(&self.memory, wait);
+            let read = if wait.is_zero() { self.watch_end(first, read).await } else { read.await };
+            let (records, _reservation) = match read {
+                Ok(read) => read,
                 Err(failure) => {
                     if !self.continues_after(&mut consumer, failure) {
                         sleep(PAUSE).await;
@@ -62,13 +67,27 @@ impl PartitionReader {
                 let read = GroupRecords { records, position: position.clone(), token: self.token };
                 self.shared.pass(&mut state, GroupInput::Read(read));
             }
-            while has_records && timeout(PAUSE, continues.notified()).await.is_err() {
-                let end = timeout(PAUSE, consumer.offsets()).await.ok().and_then(Result::ok);
-                self.shared
-                    .state()
-                    .lags
-                    .note_end(self.number, end.map_or(Offset::default(), |end| end.high_watermark));
+            if has_records {
+                self.watch_end(None, continues.notified()).await;
             }
+        }
+    }
+
+    /// Waits for something, and keeps the lag up to date meanwhile. `first` is the offset at which reading begins, if it has not.
+    async fn watch_end<T>(&self, first: Option<Offset>, awaited: impl Future<Output = T>) -> T {
+        let watch = async {
+            loop {
+                sleep(PAUSE).await;
+                if let Ok(Ok(log)) = timeout(PAUSE, self.consumer(None).offsets()).await {
+                    let first = first.unwrap_or_default().max(log.start);
+                    self.shared.state().lags.note_end(self.number, first, log.high_watermark);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            done = awaited => done,
+            never = watch => never,
         }
     }
 
@@ -126,11 +145,10 @@ impl PartitionReader {
             failure,
             ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
         );
-        let went_on: Option<Discontinuity> = if differs && shared.options.settings.stops_at_difference {
-            None
-        } else {
-            consumer.skip_to_valid()
-        };
+        let is_deleted = matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
+        let stops = (differs && shared.options.settings.stops_at_difference)
+            || (is_deleted && shared.options.stops_at_deletion);
+        let went_on: Option<Discontinuity> = if stops { None } else { consumer.skip_to_valid() };
         if let Some(discontinuity) = went_on {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
             shared.news.send(GroupEvent::WentOn(number, discontinuity));

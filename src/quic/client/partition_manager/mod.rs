@@ -19,11 +19,12 @@ use core::fmt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
+use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::follower::{Copy, Follower};
+use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
@@ -39,7 +40,7 @@ use crate::partition::metadata::{
 use crate::partition::planner::steps::{self, Schedule};
 use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
 use crate::partition::records::{OpaqueBatch, Record};
-use crate::partition::replicas::exchange::EXCHANGES;
+use crate::partition::replicas::exchange::{EXCHANGES, FENCING};
 use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode, planning};
 use crate::quic::Client;
@@ -49,8 +50,6 @@ pub use self::follower::MetadataEvent;
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;
-/// Bytes of records that all consumers of a manager may read ahead.
-const READ_AHEAD_BYTES: usize = 32 * 1024 * 1024;
 
 /// Turns an opaque batch into records.
 pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
@@ -222,7 +221,7 @@ pub struct PartitionManager {
     /// Time at which the last successful refresh began.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
     exchanges: Exchanges,
-    read_ahead: Arc<Semaphore>,
+    budget: Budget,
     decoders: RwLock<BTreeMap<u8, Arc<Decoder>>>,
 }
 
@@ -246,9 +245,8 @@ impl PartitionManager {
         let updates =
             Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
         let follower = tokio::spawn(updates.clone().run());
-        let (exchanges, read_ahead) =
-            (Exchanges::new(client.clone()), Arc::new(Semaphore::new(READ_AHEAD_BYTES)));
-        let (refreshed, decoders) = Default::default();
+        let exchanges = Exchanges::new(client.clone());
+        let (refreshed, budget, decoders) = Default::default();
         Ok(PartitionManager {
             client,
             settings,
@@ -259,7 +257,7 @@ impl PartitionManager {
             updates,
             refreshed,
             exchanges,
-            read_ahead,
+            budget,
             decoders,
         })
     }
@@ -540,8 +538,7 @@ impl PartitionManager {
         let is_active = |metadata: &Metadata| {
             metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
         };
-        let active = self.at.wait_for(|_| self.with_metadata(is_active).then_some(()));
-        let _ = self.client.unless_closed(active).await;
+        let _ = self.client.unless_closed(self.wait_until(|| self.with_metadata(is_active))).await;
     }
 
     /// Subscribes to changes of the metadata.
@@ -596,9 +593,21 @@ impl PartitionManager {
         self.with_metadata(Metadata::feature_level) >= EXCHANGES
     }
 
-    /// Reserves memory for records that are read ahead, if there is any left.
-    pub(super) fn memory_to_read_ahead(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.read_ahead).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    /// Returns whether the cluster has the feature level at which batches fence earlier ones.
+    pub(super) fn has_fencing(&self) -> bool {
+        self.with_metadata(Metadata::feature_level) >= FENCING
+    }
+
+    /// Waits until a condition holds, which is checked after each change of the metadata.
+    pub(super) async fn wait_until(&self, holds: impl Fn() -> bool) {
+        self.at.wait_for(|_| holds().then_some(())).await;
+    }
+
+    /// Returns a share of this manager's memory, for one reader of this many partitions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_share(&self, partitions: u32) -> MemoryShare {
+        self.budget.share(partitions)
     }
 
     /// Returns the client that the manager uses.

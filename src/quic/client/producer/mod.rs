@@ -9,19 +9,22 @@
 //! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
 //! form the next one. Batches leave [together](super::rounds), in one request for each node.
 //!
-//! With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), a batch carries a producer ID and a sequence number. The producer retries it at the current
+//! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
 //! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
-//! an unknown outcome. It then continues under a new producer ID, because the old batch may still arrive.
+//! an unknown outcome. The old batch may still arrive, but not after the next one, which
+//! [fences](crate::partition::replica::producers#fencing) it.
 //!
 //! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
-//! that the writer has not claimed before the deadline is never written.
+//! that the writer has not claimed before the deadline is never written. The writer reports the outcome of the others.
 
+mod in_flight;
 mod queued;
 mod settings;
 mod writer;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
@@ -35,10 +38,12 @@ use super::connections::CLOSED;
 use super::leader_request::Target;
 use super::lifecycle::Stage;
 use super::rounds::Rounds;
-use crate::base::primitives::lock;
+use crate::base::primitives::{lock, to_usize};
 use crate::base::rng::{Seed, Stream};
 use crate::client::ClientError;
+use crate::partition::metadata::Partition;
 use crate::partition::records::{OpaqueBatch, Record};
+use crate::partition::replica::io::Acks;
 use crate::quic::{PartitionError, PartitionManager, RouteBy};
 
 pub use self::queued::{ProduceFailure, Written};
@@ -56,12 +61,12 @@ const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Writes records to a topic.
 ///
 /// [`send`](Self::send) selects the partition by the record's key, and returns when the record is acknowledged. The
-/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`](crate::proto::partition::replica::io::Acks::All), it is
+/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`], it is
 /// idempotent: its retries never create duplicates.
 ///
 /// # Batching and ordering
 ///
-/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), full batches are pipelined. For
+/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`], full batches are pipelined. For
 /// high throughput, keep many calls of `send` in flight, for example from several tasks that share the producer in an
 /// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
 /// in any order. When 16,384 records are queued for one partition, further calls wait.
@@ -97,7 +102,8 @@ pub struct Producer {
 }
 
 struct Queues {
-    of: BTreeMap<u32, mpsc::Sender<Queued>>,
+    /// The queue of each partition, and whether its writer finds that the partition takes no records.
+    of: BTreeMap<u32, (mpsc::Sender<Queued>, Arc<AtomicBool>)>,
     /// Random stream from which producer IDs are drawn.
     names: Stream,
     /// Partition of the last record without a key.
@@ -121,7 +127,7 @@ impl Producer {
 
     /// Writes a record to the partition of its key, and waits for the acknowledgement.
     ///
-    /// Records without a key are distributed round-robin.
+    /// Records without a key are distributed round-robin, among the partitions that accept records.
     ///
     /// # Errors
     ///
@@ -165,7 +171,7 @@ impl Producer {
     async fn write(&self, partition: u32, content: Content) -> Result<Written, ProduceFailure> {
         let client = self.partitions.client();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
-        let (result, written) = oneshot::channel();
+        let (result, mut written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
         let claim = Claim::default();
         let waiting = Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
@@ -178,17 +184,30 @@ impl Producer {
             false => ProduceFailure::Ended,
         };
         queued.map_err(|_| too_late())?.map_err(|_| ended())?;
-        match timeout_at(deadline, written).await {
+        match timeout_at(deadline, &mut written).await {
             Ok(written) => written.map_err(|_| ended())?,
             Err(_) if claim.take() => Err(too_late()),
-            Err(_) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
+            Err(_) => written.await.map_err(|_| ended())?,
         }
     }
 
+    /// Returns the next partition that accepts records, or simply the next one if none does.
     fn next_turn(&self) -> Result<u32, PartitionError> {
-        let partitions = self.partitions.partitions(&self.topic)?;
+        let count = self.partitions.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
-        queues.turn = (queues.turn + 1) % partitions.max(1);
+        let is_failing = |number| queues.of.get(&number).is_some_and(|(_, it)| it.load(Ordering::Relaxed));
+        let found = self.partitions.with_metadata(|metadata| {
+            let (_, topic) = metadata.topic_named(&self.topic)?;
+            let accepts = |partition: &Partition| {
+                let is_enough = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
+                partition.leader.is_some() && (is_enough || self.settings.acks != Acks::All)
+            };
+            let mut numbers = (1..=count).map(|step| (queues.turn + step) % count);
+            numbers.find(|number| {
+                topic.partitions.get(to_usize(*number)).is_some_and(accepts) && !is_failing(*number)
+            })
+        });
+        queues.turn = found.unwrap_or((queues.turn + 1) % count);
         Ok(queues.turn)
     }
 
@@ -203,9 +222,10 @@ impl Producer {
             let names = Seed::new(names.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), names);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
+            let is_failing = writer.is_failing();
             self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
-            sender
+            (sender, is_failing)
         };
-        of.entry(partition).or_insert_with(begin).clone()
+        of.entry(partition).or_insert_with(begin).0.clone()
     }
 }

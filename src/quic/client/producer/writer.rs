@@ -4,43 +4,44 @@
 //! has committed in the last second:
 //!
 //! ```text
-//!   batch A, producer 7 ─► batch B, producer 8, "after A" ─► batch C, producer 9, "after B"
+//!   batch A, lane 0 ─► batch B, lane 1, "after A" ─► batch C, lane 2, "after B"
 //! ```
 //!
 //! The leader appends a batch only if it has the one before, which preserves the order. Each batch in flight has its own
-//! producer ID, because replicas remember only the last committed batch of each. Retries happen one batch after the other.
+//! producer ID, because replicas remember only the last committed batch of each. After a failure, only the oldest batch is
+//! retried. When that has succeeded, the others follow together.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-use super::queued::{Caller, Content, ProduceFailure, Queued, Written};
+use super::in_flight::InFlight;
+use super::queued::{Content, Queued};
 use super::settings::ProducerSettings;
 use crate::base::flow::Window;
-use crate::base::id::{Offset, ProducerId};
-use crate::base::primitives::saturating_u32;
-use crate::base::rng::{Seed, Stream};
-use crate::client::{Stamps, Unanswered};
+use crate::base::primitives::to_usize;
+use crate::base::rng::Stream;
+use crate::client::{Identity, Lane, Payload, Unanswered};
 use crate::partition::records;
 use crate::partition::replica::io::Acks;
+use crate::partition::replica::producers::LANES;
 use crate::partition::replicas::exchange::Question;
-use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
-use crate::quic::client::leader_request::{Expected, LeaderRequest, Target};
+use crate::partition::replicas::io::{PartitionRequest, Produce};
+use crate::quic::client::leader_request::{Expected, LeaderRequest, NewBatch, Target};
 use crate::quic::client::rounds::{Round, Rounds};
 
-/// Maximum number of batches in flight.
-const BATCHES_MAX: usize = 32;
+/// Time for which one request asks whether a partition accepts records again.
+const PROBE_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Writer {
     target: Target,
     settings: ProducerSettings,
     rounds: Arc<Rounds>,
-    /// Random stream from which producer IDs are drawn.
-    names: Stream,
-    /// Producer IDs without a batch in flight.
-    idle: Vec<Stamps>,
+    identity: Identity,
     /// Records for the next batch, and their bytes. Their senders can still time out.
     open: VecDeque<Queued>,
     open_bytes: usize,
@@ -48,15 +49,8 @@ pub(super) struct Writer {
     window: Window,
     /// Whether the last batch was full, and no batch in flight has failed.
     may_pipeline: bool,
-}
-
-struct InFlight {
-    request: LeaderRequest,
-    stamps: Stamps,
-    count: u32,
-    bytes: usize,
-    callers: Vec<Caller>,
-    _round: Option<Arc<Round>>,
+    /// Whether the last attempt has failed. Records without a key then go to other partitions.
+    is_failing: Arc<AtomicBool>,
 }
 
 impl Writer {
@@ -66,24 +60,47 @@ impl Writer {
         rounds: Arc<Rounds>,
         names: Stream,
     ) -> Writer {
-        let (idle, open, open_bytes, in_flight, window, may_pipeline) = Default::default();
-        Writer { target, settings, rounds, names, idle, open, open_bytes, in_flight, window, may_pipeline }
+        let (open, open_bytes, in_flight, window, may_pipeline, is_failing) = Default::default();
+        let identity = Identity::new(names);
+        Writer {
+            target,
+            settings,
+            rounds,
+            identity,
+            open,
+            open_bytes,
+            in_flight,
+            window,
+            may_pipeline,
+            is_failing,
+        }
+    }
+
+    pub(super) fn is_failing(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_failing)
     }
 
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
         loop {
             self.gather(&mut queue);
             let listens = self.in_flight.is_empty() || self.has_room();
+            let expires_at = self.in_flight.iter().filter_map(InFlight::expires_at).min();
             if listens && self.is_full() {
                 self.send(None);
             } else if let Some(first) = self.in_flight.front_mut() {
                 tokio::select! {
                     biased;
-                    _ = first.request.wait(&self.target, None) => self.finish(),
+                    _ = first.request.advance(&self.target, None) => self.note_progress(),
+                    () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire(),
                     Some(queued) = queue.recv(), if listens => self.push(queued),
                 }
             } else if self.open.is_empty() {
-                let Some(queued) = queue.recv().await else { return };
+                let next = tokio::select! {
+                    biased;
+                    next = queue.recv() => next,
+                    () = self.probe(), if self.is_failing.load(Ordering::Relaxed) => continue,
+                };
+                let Some(queued) = next else { return };
                 self.push(queued);
             } else {
                 let round = self.rounds.wait().await;
@@ -91,6 +108,19 @@ impl Writer {
                 self.send(Some(round));
             }
         }
+    }
+
+    /// Waits until the partition accepts records again. Below the feature level of that question, the next record finds out.
+    async fn probe(&self) {
+        let mut is_failing = self.target.partitions.has_fencing();
+        if is_failing {
+            let question = Question::Admits(self.settings.acks, 1);
+            let until = self.target.partitions.client().now() + PROBE_TIME;
+            let mut request = LeaderRequest::begin(&self.target, Expected::default(), question, until);
+            let ended = request.wait(&self.target, PROBE_TIME).await.and_then(|()| request.end().result);
+            is_failing = has_timed_out(&ended);
+        }
+        self.is_failing.store(is_failing, Ordering::Relaxed);
     }
 
     fn push(&mut self, queued: Queued) {
@@ -124,7 +154,7 @@ impl Writer {
     /// Returns whether another batch may follow those in flight.
     fn has_room(&self) -> bool {
         self.may_pipeline
-            && self.in_flight.len() < BATCHES_MAX
+            && self.in_flight.len() < to_usize(LANES)
             && !self.in_flight.iter().any(|batch| batch.request.has_failed())
             && self.in_flight.iter().map(|batch| batch.bytes).sum::<usize>() < self.window.limit()
     }
@@ -155,62 +185,78 @@ impl Writer {
         let batch = self.take_batch();
         let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
         let (mut all, mut opaque, mut callers) =
-            (Vec::with_capacity(batch.len()), None, Vec::with_capacity(batch.len()));
-        for Queued { content, caller, .. } in batch {
+            (Vec::with_capacity(batch.len()), None, VecDeque::with_capacity(batch.len()));
+        for Queued { content, deadline, caller, .. } in batch {
             match content {
                 Content::Record(record) => all.push(record),
-                Content::Batch(batch) => opaque = Some((batch.count, batch.encode())),
+                Content::Batch(batch) => opaque = Some(Payload::Opaque(batch)),
             }
-            callers.push(caller);
+            callers.push_back((deadline, caller));
         }
-        let (count, records) = opaque.unwrap_or_else(|| (saturating_u32(all.len()), records::encode(&all)));
-        let stamps = self.idle.pop().unwrap_or_else(|| {
-            let later = Seed::new(self.names.draw()).stream("producer of a partition", 0);
-            Stamps::new(ProducerId::new(self.names.draw()), later)
-        });
-        let (left, bytes) = (deadline.saturating_duration_since(Instant::now()), records.len());
-        let stamp = (acks == Acks::All).then_some(stamps.next());
-        let produce = Produce { acks, timeout: left.min(timeout), count, stamp, records };
-        let question = match self.in_flight.back() {
-            Some(before) => Question::After(before.stamps.next(), produce),
+        let payload = opaque.unwrap_or_else(|| Payload::of(all));
+        let (left, count, bytes) =
+            (deadline.saturating_duration_since(Instant::now()), payload.count(), payload.bytes());
+        let produce =
+            Produce { acks, timeout: left.min(timeout), count, stamp: None, records: Default::default() };
+        let lane =
+            (acks == Acks::All).then(|| self.identity.begin(count, self.target.partitions.has_fencing()));
+        let question = match &lane {
+            Some(lane) => lane.question(produce),
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
+        let before = self.in_flight.back().and_then(|before| before.lane.as_ref()).map(Lane::stamp);
+        let batch = NewBatch {
+            payload,
+            before,
+            repeats_for: timeout,
+            is_refused: self.is_failing.load(Ordering::Relaxed),
+        };
         let until = self.target.partitions.client().now() + left;
-        let request = LeaderRequest::begin(&self.target, Expected::default(), question, until, timeout);
-        self.in_flight.push_back(InFlight { request, stamps, count, bytes, callers, _round: round });
+        let request = LeaderRequest::begin_batch(&self.target, question, until, batch);
+        self.in_flight.push_back(InFlight::new(request, lane, bytes, callers, round));
     }
 
-    /// Reports the result of the oldest batch to its senders.
-    fn finish(&mut self) {
-        let Some(InFlight { request, mut stamps, count, bytes, callers, _round }) =
-            self.in_flight.pop_front()
-        else {
-            return;
+    /// Continues after an event of the oldest batch. If that has ended, reports its result to its senders.
+    fn note_progress(&mut self) {
+        let Some(mut ended) = self.in_flight.pop_front_if(|first| first.request.result().is_some()) else {
+            let has_failed = self.in_flight.front().is_some_and(|first| first.request.has_failed());
+            return self.is_failing.store(has_failed, Ordering::Relaxed);
         };
-        // The batches behind a failed one fail, too, and so would those that are sent after them.
-        self.may_pipeline &= !request.has_failed();
-        let ended = request.end();
-        stamps.ended(&ended.result, count);
-        self.idle.push(stamps);
-        let result = match (ended.route.map(|route| route.partition), ended.result) {
-            (Some(partition), Ok(Answer::Produced { first })) => Ok((partition, first)),
-            (_, Ok(_)) => Err(ProduceFailure::Unknown("unexpected answer".to_owned())),
-            (_, Err(Unanswered::Failed(error))) => Err(error.into()),
-            (_, Err(Unanswered::TooLate(reason))) => Err(ProduceFailure::TooLate(reason)),
-            (_, Err(Unanswered::Refused(error))) => Err(error.into()),
-            (_, Err(Unanswered::Unknown(reason))) => Err(ProduceFailure::Unknown(reason)),
-        };
-        match &result {
-            Ok(_) => self.window.acknowledge(self.target.partitions.client().now(), bytes),
-            Err(error) => tracing::debug!("a batch of {count} records: {error}"),
+        let (has_failed, lane, count, bytes) =
+            (ended.request.has_failed(), ended.lane.take(), ended.request.count(), ended.bytes);
+        let result = ended.report();
+        if let Some(lane) = lane {
+            self.identity.end(lane, &result, count);
         }
-        for (caller, index) in callers.into_iter().zip(0..) {
-            let written = |(partition, first): (_, Option<Offset>)| Written {
-                partition,
-                offset: first.map(|first| first.plus(index)),
-            };
-            // The sender may have given up.
-            let _ = caller.result.send(result.clone().map(written));
+        self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
+        // The batches behind a failed one have failed, too, and so would those that are sent after them.
+        self.may_pipeline &= !has_failed;
+        if result.is_ok() {
+            self.window.acknowledge(self.target.partitions.client().now(), bytes);
+        }
+        if result.is_ok() && has_failed {
+            let mut before = None;
+            for batch in &mut self.in_flight {
+                if !batch.request.resume(&self.target, before) {
+                    break;
+                }
+                before = batch.lane.as_ref().map(Lane::stamp);
+            }
         }
     }
+
+    /// Fails the records in flight whose deadlines have passed, and drops the batches that are left without any.
+    fn expire(&mut self) {
+        self.in_flight.retain_mut(|batch| {
+            let stays = batch.expire(&self.target);
+            if let Some(lane) = batch.lane.take_if(|_| !stays) {
+                self.identity.abandon(lane);
+            }
+            stays
+        });
+    }
+}
+
+fn has_timed_out<T>(result: &Result<T, Unanswered>) -> bool {
+    matches!(result, Err(Unanswered::TooLate(_) | Unanswered::Unknown(_)))
 }

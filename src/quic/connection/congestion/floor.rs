@@ -78,7 +78,7 @@ impl Floor {
 }
 
 /// Returns the share of some bytes that belongs to `part` of their time.
-fn scale(bytes: u64, part: Duration, whole: Duration) -> u64 {
+pub(super) fn scale(bytes: u64, part: Duration, whole: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * part.as_nanos() / whole.as_nanos().max(1)).unwrap_or(bytes)
 }
 

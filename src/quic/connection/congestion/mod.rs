@@ -1,4 +1,4 @@
-//! Congestion control: quinn's CUBIC (RFC 9438), with three corrections.
+//! Congestion control: quinn's CUBIC (RFC 9438), with four corrections.
 //!
 //! * Packets that were sent before the peer first answered do not count as congestion. A node dials its peers while they are
 //!   down, so each restart would otherwise end slow start, and a long link would then need many seconds to fill.
@@ -6,7 +6,9 @@
 //!   takes many lossy round trips. Here, a window of that size falls until it has shrunk by about the lost bytes.
 //! * After a loss, CUBIC leaves a long link partly idle for seconds, even if the flow that it competed with has ended. So the
 //!   window has a [`Floor`], which follows the rate at which the path delivers.
+//! * CUBIC fills the queue of a router, however long it is. So the window also has a [`Ceiling`].
 
+mod ceiling;
 mod floor;
 
 use core::any::Any;
@@ -17,6 +19,7 @@ use std::time::Instant;
 use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use self::ceiling::Ceiling;
 use self::floor::Floor;
 
 /// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
@@ -30,6 +33,7 @@ pub(super) struct Congestion;
 struct Corrected {
     cubic: Box<dyn Controller>,
     floor: Floor,
+    ceiling: Ceiling,
     /// Time of the first acknowledgement.
     answered: Option<Instant>,
     /// Time of the last reduction, and the window before it less the bytes that were lost of it.
@@ -43,6 +47,7 @@ impl ControllerFactory for Congestion {
         Box::new(Corrected {
             cubic: Arc::new(cubic).build(now, mtu),
             floor: Floor::new(now),
+            ceiling: Ceiling::new(now),
             answered: None,
             recovery: None,
         })
@@ -52,7 +57,9 @@ impl ControllerFactory for Congestion {
 impl Controller for Corrected {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.answered.get_or_insert(now);
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.ceiling.acknowledge(now, bytes, rtt.min(), rtt.get());
+        // A window that is not used must not grow.
+        self.cubic.on_ack(now, sent, bytes, app_limited || self.ceiling.bytes() < self.cubic.window(), rtt);
         self.floor.acknowledge(now, bytes, app_limited, rtt.min(), rtt.get());
     }
 
@@ -81,7 +88,7 @@ impl Controller for Corrected {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.floor.bytes())
+        self.cubic.window().max(self.floor.bytes()).min(self.ceiling.bytes())
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

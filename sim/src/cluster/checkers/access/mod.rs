@@ -215,7 +215,7 @@ const WRITES: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
         let is_write = |question: &Question| {
-            matches!(question, Question::Delete(_))
+            matches!(question, Question::Delete(_) | Question::Admits(..))
                 || matches!(question.plain(), PartitionRequest::Produce(_))
         };
         let (mut session, is_proposal) = (None, matches!(request, Request::Propose(_)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
@@ -19,6 +19,9 @@ impl ClientResponse {
             | ClientResponse::End { partition, .. }
             | ClientResponse::Record { partition, .. }
             | ClientResponse::Trimmed { partition, .. }
+            | ClientResponse::MayDelete { partition, .. }
+            | ClientResponse::Deleted { partition, .. }
+            | ClientResponse::Skipped { partition, .. }
             | ClientResponse::Diverged(partition)
             | ClientResponse::Reordered(partition) => Some(*partition),
             ClientResponse::Unwritten(_) => None,
@@ -38,7 +41,7 @@ impl Records {
             return Ok(());
         };
         match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
-            Some((first, _)) if !self.given_up.contains(&id) => violation(format!(
+            Some((first, _)) if !self.is_given_up(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
             )),
             Some(_) | None => Ok(()),
@@ -50,6 +53,9 @@ impl Records {
     pub fn heard(&mut self, told: ClientResponse) {
         if let ClientResponse::Unwritten(value) = told {
             self.unwritten.insert(value);
+        } else if let ClientResponse::MayDelete { partition, before } = told {
+            let deletable = self.deletable.entry(partition).or_default();
+            *deletable = before.max(*deletable);
         } else if self.check_response(0, &told).is_err() {
             self.unproved.push(told);
         }
@@ -60,7 +66,15 @@ impl Records {
         let own: Vec<(u64, ClientResponse)> = self.told.extract_if(.., |(of, _)| *of == node).collect();
         for (_, told) in own {
             match told.partition().filter(|id| metadata.partition(*id).is_some()) {
-                Some(id) if replicas.replica(id).is_some() => self.check_response(node, &told)?,
+                // The node has not learned of an unclean election.
+                Some(id) if self.baselines.contains_key(&id) && !self.checked.contains_key(&(node, id)) => {}
+                Some(id) if replicas.replica(id).is_some() => {
+                    self.check_response(node, &told)?;
+                    if let ClientResponse::Deleted { start, .. } = told {
+                        let starts = self.starts.entry(id).or_default();
+                        starts.acknowledged = start.max(starts.acknowledged);
+                    }
+                }
                 Some(_) => self.unproved.push(told),
                 None => {}
             }
@@ -68,19 +82,53 @@ impl Records {
         Ok(())
     }
 
-    /// Describes an answer that the committed records still contradict, although its partition can commit.
+    /// Describes an answer that the committed records still contradict.
+    ///
+    /// A leader may have crashed before its last commit was checked. While its partition cannot commit, it is therefore enough that
+    /// each replica that may be elected has the records.
     pub(super) fn unproved(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
         let mut unproved = None;
         for told in core::mem::take(&mut self.unproved) {
             let Some(id) = told.partition().filter(|id| !self.has_lost.contains(id)) else { continue };
             let Some(record) = metadata.partition(id) else { continue };
             let Err(violation) = self.check_response(0, &told) else { continue };
-            if who_commits(metadata, members, id, record).is_some() {
+            if self.baselines.get(&id).is_some_and(|epoch| self.end_if_written(id, &told, *epoch).is_some()) {
+                // The answer may be older than an unclean election.
+                continue;
+            }
+            let is_held = self.end_if_written(id, &told, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
+                let lacks =
+                    |node: &NodeId| self.logs.get(&node.value())?.get(id).filter(|log| log.end() < end);
+                record.in_sync.iter().chain(&record.eligible).find_map(lacks).is_none()
+            });
+            if !is_held || who_commits(metadata, members, id, record).is_some() {
                 unproved.get_or_insert(violation.to_string());
             }
             self.unproved.push(told);
         }
         unproved
+    }
+
+    /// Returns the offset after the records of an answer, if a leader before this epoch has written them.
+    fn end_if_written(&self, id: PartitionId, told: &ClientResponse, before: LeaderEpoch) -> Option<Offset> {
+        let earlier = self
+            .written
+            .range((id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), before));
+        let mut earlier =
+            earlier.filter(|((.., epoch), _)| *epoch < before).map(|((_, first, _), bytes)| (*first, bytes));
+        if let ClientResponse::Record { offset, value, .. } = told {
+            let has_it = |(first, bytes): (Offset, &Bytes)| {
+                let count = u32::try_from(offset.value().checked_sub(first.value())? + 1).ok()?;
+                records_in(bytes, count)?.pop().filter(|record| record.value == value)
+            };
+            earlier.find_map(has_it).map(|_| offset.next())
+        } else if let ClientResponse::Read { batches, .. } = told {
+            batches.last().filter(|last| earlier.any(|it| it == (last.first, &last.records))).map(Batch::end)
+        } else if let ClientResponse::Acknowledged { first, .. } = told {
+            earlier.any(|(own, _)| own == *first).then(|| first.next())
+        } else {
+            None
+        }
     }
 
     /// Checks that no record is committed of which its producer has reported that it was not written.
@@ -94,19 +142,33 @@ impl Records {
     }
 
     pub(super) fn check_response(&mut self, node: u64, told: &ClientResponse) -> Verdict {
-        let Some(id) = told.partition().filter(|id| !self.given_up.contains(id)) else { return Ok(()) };
+        let Some(id) = told.partition().filter(|id| !self.is_given_up(*id)) else { return Ok(()) };
+        let may_have_lost = self.may_have_lost(id);
         let committed = self.committed.entry(id).or_default();
         match told {
             // An end is judged when it is reported, because more is committed later.
-            ClientResponse::Unwritten(_) | ClientResponse::End { .. } => Ok(()),
-            ClientResponse::Trimmed { start, .. }
-                if self.trimmed.get(&id).is_some_and(|trimmed| start <= trimmed) =>
+            ClientResponse::Unwritten(_) | ClientResponse::End { .. } | ClientResponse::MayDelete { .. } => {
+                Ok(())
+            }
+            // These compare two answers, between which the log may have changed.
+            ClientResponse::Diverged(_) | ClientResponse::Reordered(_) | ClientResponse::Skipped { .. }
+                if may_have_lost =>
             {
                 Ok(())
             }
-            ClientResponse::Trimmed { start, .. } => violation(format!(
-                "a consumer of {id} has skipped to {start}, but no node has deleted so much"
-            )),
+            ClientResponse::Trimmed { start, .. }
+            | ClientResponse::Deleted { start, .. }
+            | ClientResponse::Skipped { found: start, .. }
+                if *start <= self.trimmed.get(&id).copied().unwrap_or_default() =>
+            {
+                Ok(())
+            }
+            ClientResponse::Skipped { found, .. } => {
+                violation(format!("a search by time has skipped a record of {id} before {found}"))
+            }
+            ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. } => violation(
+                format!("a consumer of {id} has skipped to {start}, but no node has deleted so much"),
+            ),
             ClientResponse::Diverged(_) => {
                 violation(format!("a consumer of {id} has found another log, although no record was lost"))
             }

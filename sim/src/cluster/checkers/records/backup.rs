@@ -23,7 +23,7 @@ impl Records {
             return violation(format!("ends at index {}, before {}", restored.last, self.owed.index));
         }
         for (id, end) in &self.owed.ends {
-            if restored.gaps.contains(id) || self.given_up.contains(id) {
+            if restored.gaps.contains(id) || self.unclean.contains(id) {
                 continue;
             }
             let Some(partition) = restored.metadata.partition(*id) else {

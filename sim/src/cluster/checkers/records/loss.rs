@@ -1,13 +1,66 @@
-//! KIP-966, "unclean recovery": the records that may be missing after disks are lost.
+//! KIP-966, "unclean recovery": the records that may be missing after an unclean election or a recovery.
 
 use std::collections::BTreeMap;
 
+use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::Logs;
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::partition::replica::Replica;
 
-use super::{Committed, Records};
+use super::starts::Starts;
+use super::{Committed, Records, places};
 
 impl Records {
+    /// Returns whether a replica is judged. After an unclean election, it must have learned of that, and be in sync again.
+    ///
+    /// The first check of the winner moves the baseline.
+    pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
+        let record = &replica.view().partition;
+        let is_later = |epoch: &_| self.baselines.get(&id).is_none_or(|last| last < epoch);
+        if let Some(epoch) = replica.leads().filter(is_later).filter(|_| record.is_recovering) {
+            self.baselines.insert(id, epoch);
+            self.rebase(node, id, replica);
+        }
+        let is_in_sync = record.in_sync.iter().any(|member| member.value() == node);
+        let follows = self.baselines.get(&id).is_none_or(|epoch| *epoch <= record.leader_epoch && is_in_sync);
+        if !follows {
+            self.forget_checks(node, id);
+        }
+        follows
+    }
+
+    /// Gives up the committed records that the winner of an unclean election lacks.
+    fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
+        let (log, has) = (winner.log(), self.logs.get(&node).and_then(|logs| logs.get(id)).map(places));
+        let committed = self.committed.entry(id).or_default();
+        let mut end = log.start;
+        committed.batches.retain(|first, (place, _)| {
+            let after = first.plus(place.count.into());
+            let is_kept = *first <= end
+                && after <= log.durable
+                && has.as_ref().and_then(|has| has.get(first)) == Some(place);
+            end = if is_kept { after } else { end };
+            is_kept
+        });
+        committed.stamps.retain(|_, first| (log.start..end).contains(first));
+        committed.values.retain(|_, offset| (log.start..end).contains(offset));
+        committed.numbers.clear();
+        committed.end = end;
+        // Other replicas may have deleted the records that they share with the winner.
+        let ordered = self.trimmed.get(&id).map_or(log.start, |trimmed| end.min(*trimmed).max(log.start));
+        self.starts.insert(id, Starts { ordered, ..Starts::default() });
+        self.owed.ends.remove(&id);
+        for node in Vec::from_iter(self.logs.keys().copied()) {
+            self.forget_checks(node, id);
+        }
+    }
+
+    fn forget_checks(&mut self, node: u64, id: PartitionId) {
+        self.judged.remove(&(node, id));
+        self.checked.remove(&(node, id));
+        self.dropped.remove(&(node, id));
+        self.leads.remove(&(node, id));
+    }
+
     /// Records that the cluster continues with `node` alone. The committed records that it has must stay; the others
     /// are lost.
     pub fn continues_alone(&mut self, node: u64, logs: &Logs<()>) {
@@ -23,7 +76,11 @@ impl Records {
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
         self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.founded.retain(|(id, _, _), _| logs.get(*id).is_some());
-        self.logs = BTreeMap::from([(node, logs.clone())]);
+        self.logs = BTreeMap::from([(node, logs.clone().without_tombstones())]);
+        self.baselines.clear();
+        for starts in self.starts.values_mut() {
+            starts.acknowledged = Default::default();
+        }
         self.judged.clear();
         self.checked.clear();
         self.dropped.clear();
@@ -36,18 +93,11 @@ impl Records {
         self.lost.clear();
     }
 
-    /// Records that the disk of `node` was emptied. A partition that has lost `min_in_sync` disks is no longer
-    /// checked, since they may have held the only copies of a record.
+    /// Records that the disk of `node` was emptied.
     pub fn emptied(&mut self, node: u64) {
-        let logs = self.logs.remove(&node).unwrap_or_default();
-        for (partition, _) in logs.iter() {
-            self.ever_lost.insert(partition);
-            let lost = self.lost.entry(partition).or_default();
-            *lost += 1;
-            let survives = self.minimum.get(&partition).copied().unwrap_or(1);
-            if to_usize(*lost) >= survives {
-                self.given_up.insert(partition);
-            }
+        for (partition, _) in self.logs.remove(&node).unwrap_or_default().iter() {
+            self.ever_lost.insert((partition, node));
+            self.lost.insert(partition);
         }
     }
 }

@@ -6,8 +6,7 @@
 //!   high watermarks of leaders ───────────┘                                       └─ answers to producers, consumers
 //! ```
 //!
-//! A partition is not checked after an unclean leader election, or after it has lost `min_in_sync` disks, which may
-//! have held the only copies of a record.
+//! An unclean election moves the baseline: the committed records become those that its winner has, and all rules continue.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -26,11 +25,12 @@ use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
 pub use self::restored::Restored;
+use self::starts::Starts;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
-use crate::cluster::workload::formats::records_in;
+use crate::cluster::workload::formats::{origin_of, records_in};
 use crate::kit::quic::clock::WALL;
 
 mod answers;
@@ -38,6 +38,7 @@ mod backup;
 mod loss;
 mod moves;
 mod restored;
+mod starts;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
 const PROVES_AFTER: u64 = 90;
@@ -76,15 +77,19 @@ pub struct Records {
     leads: BTreeMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. One that has not changed since needs no other.
     checked: BTreeMap<(u64, PartitionId), ReplicaState>,
-    /// Partitions that are no longer checked.
-    given_up: BTreeSet<PartitionId>,
+    /// Partitions of which the metadata has reported a possible loss.
+    unclean: BTreeSet<PartitionId>,
+    /// Leader epoch of the last unclean election of each partition, once its winner has led.
+    baselines: BTreeMap<PartitionId, LeaderEpoch>,
+    /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
+    has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
     /// still report them.
     has_lost: BTreeSet<PartitionId>,
-    /// Number of disks that each partition has lost.
-    lost: BTreeMap<PartitionId, u64>,
-    /// Partitions that have ever lost a disk.
-    ever_lost: BTreeSet<PartitionId>,
+    /// Partitions that have lost a disk since all replicas were last in sync.
+    lost: BTreeSet<PartitionId>,
+    /// Replicas that have ever lost their disks.
+    ever_lost: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
     minimum: BTreeMap<PartitionId, usize>,
     /// Answers to producers and consumers, from nodes that were not checked since.
@@ -95,7 +100,11 @@ pub struct Records {
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
     trimmed: BTreeMap<PartitionId, Offset>,
-    /// Highest offset before which a client has asked to delete the records of each partition.
+    /// The range in which the start of each replica that may be elected must lie.
+    starts: BTreeMap<PartitionId, Starts>,
+    /// Producer IDs whose batches fence earlier ones.
+    fencing: BTreeSet<ProducerId>,
+    /// Highest offset up to which a client has read each partition, and then asked to delete it.
     deletable: BTreeMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
     placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
@@ -164,6 +173,27 @@ pub enum ClientResponse {
         /// That offset.
         start: Offset,
     },
+    /// A consumer has read the records before an offset, and is about to delete them.
+    MayDelete {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// That offset.
+        before: Offset,
+    },
+    /// The deletion of the records before an offset is acknowledged.
+    Deleted {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// That offset.
+        start: Offset,
+    },
+    /// A search for the timestamp of a record has found a later offset.
+    Skipped {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// The offset that it has found.
+        found: Offset,
+    },
     /// The log of a partition lacks records that a consumer has read.
     Diverged(PartitionId),
     /// The offsets of two acknowledged records are not in the order in which their producer has sent them.
@@ -179,6 +209,8 @@ struct Committed {
     stamps: BTreeMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: BTreeMap<Bytes, Offset>,
+    /// Number of the last record of each producer, whatever outcome that producer has seen.
+    numbers: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -207,7 +239,7 @@ impl Records {
 
     /// Records that a process of `node` started with this durable state.
     pub fn started(&mut self, node: u64, durable: &Durable) {
-        self.logs.insert(node, durable.logs.clone());
+        self.logs.insert(node, durable.logs.clone().without_tombstones());
         self.judged.retain(|(of, _), _| *of != node);
         self.checked.retain(|(of, _), _| *of != node);
         self.leads.retain(|(of, _), _| *of != node);
@@ -226,9 +258,9 @@ impl Records {
                 (question.plain(), self.now)
             {
                 self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now);
-            } else if let Question::Delete(offset) = question {
-                let deletable = self.deletable.entry(partition).or_default();
-                *deletable = offset.max(*deletable);
+            }
+            if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
+                self.fencing.insert(stamp.producer);
             }
         }
     }
@@ -243,7 +275,7 @@ impl Records {
     pub fn ordered(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
-                self.given_up.insert(*partition);
+                self.unclean.insert(*partition);
             }
         }
     }
@@ -262,7 +294,7 @@ impl Records {
     pub fn write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let mut verdict = Ok(());
         self.retained.written(node);
-        for change in &batch.logs {
+        for change in batch.logs.iter().filter(|change| change.partition.tombstones_of().is_none()) {
             verdict = verdict.and_then(|()| self.judge_change(node, change));
             self.keep_dropped(node, change);
             self.logs.entry(node).or_default().note(change);
@@ -368,7 +400,8 @@ impl Records {
                 start: log.start,
                 min_in_sync: view.min_in_sync,
             };
-            if !self.has_changed(node, id, now) {
+            self.note_start(node, id, now);
+            if !self.follows_baseline(node, id, replica) || !self.has_changed(node, id, now) {
                 continue;
             }
             self.judge_leader(node, id, now.leads)?;
@@ -378,11 +411,6 @@ impl Records {
             }
             let version = topic.map_or(u32::MAX, |topic| topic.version);
             self.judge_drop(node, id, version, replica)?;
-            // A leader reports its new start before it has written it, and may crash in between.
-            if now.leads.is_some() {
-                let trimmed = self.trimmed.entry(id).or_default();
-                *trimmed = now.start.max(*trimmed);
-            }
             self.judge_log(node, id, now)?;
         }
         self.retained.settled(node, metadata);
@@ -392,6 +420,7 @@ impl Records {
     /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
     /// of the run.
     pub fn shown(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
+        self.has_old_release = true;
         for (id, now) in replicas {
             if self.has_changed(node, *id, *now) {
                 self.judge_leader(node, *id, now.leads)?;
@@ -407,7 +436,7 @@ impl Records {
 
     /// Records the state of a replica. Returns whether it has to be checked.
     fn has_changed(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> bool {
-        if self.checked.insert((node, id), now) == Some(now) || self.given_up.contains(&id) {
+        if self.checked.insert((node, id), now) == Some(now) || self.is_given_up(id) {
             return false;
         }
         let minimum = self.minimum.entry(id).or_insert(now.min_in_sync);
@@ -527,7 +556,9 @@ impl Records {
                         committed.add(id, batch.first, place, epoch)?;
                         let written = self.written.get(&(id, batch.first, batch.epoch));
                         if !self.has_equal_values {
-                            committed.add_values(id, batch.first, place.count, written)?;
+                            let is_ordered =
+                                place.stamp.is_some_and(|it| self.fencing.contains(&it.producer));
+                            committed.add_values(id, batch.first, place.count, written, is_ordered)?;
                         }
                     }
                     None => {
@@ -560,7 +591,7 @@ impl Records {
                 return Some(format!("node {node} has {id} up to {has}, its leader {leader} up to {all}"));
             }
             let judged = self.judged.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if judged < ends(&leader) && !self.given_up.contains(&id) {
+            if judged < ends(&leader) && !self.is_given_up(id) {
                 return Some(format!("of {id} {judged} are committed, and {} written", ends(&leader)));
             }
         }
@@ -574,16 +605,18 @@ impl Records {
         self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
-    /// Returns an exemption for each partition that was not fully judged.
+    /// Returns an exemption for each partition whose baseline may have moved.
     pub fn exemptions(&self) -> Vec<Exemption> {
-        let lost = self.given_up.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost);
-        let unproved = self.unproved.iter().map(|_| Exemption::UnprovedRecords);
-        lost.chain(self.deletable.keys().map(|_| Exemption::AnyDeletion)).chain(unproved).collect()
+        self.unclean.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost).collect()
     }
 
     /// Checks whether a partition may have lost committed records, as the manual allows.
     pub fn may_have_lost(&self, id: PartitionId) -> bool {
-        self.given_up.contains(&id) || self.has_lost.contains(&id)
+        self.unclean.contains(&id) || self.has_lost.contains(&id)
+    }
+
+    fn is_given_up(&self, id: PartitionId) -> bool {
+        self.has_old_release && self.unclean.contains(&id)
     }
 
     /// Returns the offsets of the committed records that no node has deleted, unless the partition cannot serve them.
@@ -630,6 +663,7 @@ impl Committed {
         self.batches.split_off(&end);
         self.stamps.retain(|_, first| *first < end);
         self.values.retain(|_, offset| *offset < end);
+        self.numbers.clear();
         self.end = end;
         false
     }
@@ -646,13 +680,27 @@ impl Committed {
     }
 
     /// Adds the values of a committed batch. No record may be committed twice, even if another producer sends it
-    /// again.
-    fn add_values(&mut self, id: PartitionId, first: Offset, count: u32, written: Option<&Bytes>) -> Verdict {
+    /// again. A batch that `is_ordered` must not have a record that was sent before a committed one of its producer.
+    fn add_values(
+        &mut self,
+        id: PartitionId,
+        first: Offset,
+        count: u32,
+        written: Option<&Bytes>,
+        is_ordered: bool,
+    ) -> Verdict {
         let all = written.and_then(|written| records_in(written, count)).unwrap_or_default();
         for (record, place) in all.into_iter().zip(0..) {
             let (value, offset) = (record.value, first.plus(place));
             if let Some(before) = self.values.insert(value.clone(), offset) {
                 return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
+            }
+            if let Some((producer, number)) = origin_of(&value).filter(|_| is_ordered)
+                && let Some(later) = self.numbers.insert(producer, number).filter(|last| number < *last)
+            {
+                return violation(format!(
+                    "record {number} of producer {producer} follows its record {later} in {id}"
+                ));
             }
         }
         Ok(())
@@ -730,6 +778,6 @@ mod tests {
         assert_eq!(records.check_response(1, &told), Ok(()));
         records.changed(1, &[Delta::MayHaveLost(PARTITION)]);
         records.committed.clear();
-        assert_eq!(records.check_response(1, &told), Ok(()), "nothing is asked of it any more");
+        assert!(records.check_response(1, &told).is_err(), "a possible loss excuses no later answer");
     }
 }

@@ -3,24 +3,32 @@
 //! The copies are counted in the logs that the nodes have written, whatever the metadata says about them.
 
 use rivven_cluster::id::{NodeId, PartitionId};
-use rivven_cluster::partition::log::Log;
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::{Records, Rule, Verdict, broken};
 
 impl Records {
-    /// Checks that each replica that is in sync or eligible has all committed records, unless a disk was lost.
+    /// Checks that each replica that is in sync or eligible has all committed records and deletions, unless its disk was lost.
     pub fn judge_candidates(&self, newest: &Metadata) -> Verdict {
-        let is_judged = |id: &PartitionId| !self.may_have_lost(*id) && !self.ever_lost.contains(id);
+        let is_judged = |id: &PartitionId| !self.is_given_up(*id) && !self.has_lost.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_judged(id)) {
-            let Some(record) = newest.partition(*id) else { continue };
-            let end = |node: &NodeId| {
-                Some(self.logs.get(&node.value())?.get(*id).map(Log::end).unwrap_or_default())
-            };
-            let mut candidates = record.in_sync.iter().chain(&record.eligible);
-            if let Some(node) = candidates.find(|node| end(node).is_some_and(|end| end < committed.end)) {
-                let what = format!("node {node} lacks records of {id} before {}: {record:?}", committed.end);
-                return broken(Rule::CompleteCopies, what);
+            let Some(record) = newest.partition(*id).filter(|record| !record.is_recovering) else { continue };
+            // The winner of an unclean election may lead before the checker has seen that entry.
+            if self.baselines.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
+                continue;
+            }
+            for node in record.in_sync.iter().chain(&record.eligible) {
+                let logs =
+                    self.logs.get(&node.value()).filter(|_| !self.ever_lost.contains(&(*id, node.value())));
+                let Some(logs) = logs else { continue };
+                let (start, end) = logs.get(*id).map(|log| (log.start(), log.end())).unwrap_or_default();
+                let lacks = (end < committed.end).then(|| format!("lacks records before {}", committed.end));
+                if let Some(what) = lacks.or_else(|| self.wrong_start(*id, start)) {
+                    return broken(
+                        Rule::CompleteCopies,
+                        format!("the log of {id} at node {node} {what}: {record:?}"),
+                    );
+                }
             }
         }
         Ok(())
@@ -42,8 +50,9 @@ impl Records {
             let is_judged = has_arrived
                 && newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch)
                 && record.leader == Some(own)
-                && !self.may_have_lost(id)
-                && !self.lost.contains_key(&id);
+                && !self.is_given_up(id)
+                && !self.has_lost.contains(&id)
+                && !self.lost.contains(&id);
             let Some(committed) = self.committed.get(&id).filter(|_| is_judged) else { continue };
             // Later leaders may have committed more, on replicas that this node does not know yet.
             let end = committed

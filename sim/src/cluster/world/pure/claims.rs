@@ -17,6 +17,7 @@ enum Claim {
     Has(Stamp),
     From(Consume),
     End,
+    Deleted,
 }
 
 /// The claims of the questions that one process has not answered yet.
@@ -37,7 +38,10 @@ impl Claims {
         self.sessions.insert(id, session);
         for (tag, partition, question) in questions(request) {
             let claim = match question.plain() {
-                _ if matches!(question, Question::Epoch(_)) => None,
+                _ if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) => {
+                    None
+                }
+                _ if matches!(question, Question::Delete(_)) => Some(Claim::Deleted),
                 PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
                 PartitionRequest::Consume(consume) => Some(Claim::From(consume)),
                 PartitionRequest::Offsets => Some(Claim::End),
@@ -64,6 +68,9 @@ impl Claims {
             }
             ((partition, Claim::End), Answer::Offsets { high_watermark: end, .. }) => {
                 Some(ClientResponse::End { partition, end })
+            }
+            ((partition, Claim::Deleted), Answer::Offsets { start, .. }) => {
+                Some(ClientResponse::Deleted { partition, start })
             }
             (_, _) => None,
         };

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_cluster::client::{GroupConsumer, GroupRecords, GroupSettings, PartitionManager, StartAt};
+use rivven_cluster::client::{
+    GroupConsumer, GroupOptions, GroupRecords, GroupSettings, PartitionManager, StartAt,
+};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
 use super::printing::Printer;
-use super::{ConsumeOptions, OnDivergence};
+use super::{ConsumeOptions, OnDeletion, OnDivergence};
 use crate::output::Failure;
 use crate::records::group::rows;
 use crate::signals::Signals;
@@ -38,7 +40,9 @@ pub async fn consume(
     };
     let printer = Printer::start(options.form(), options.count)?;
     let lifetime = settings.lifetime;
-    let consumer = GroupConsumer::join(Arc::clone(&partitions), group, &options.topic, settings).await?;
+    let mut settings = GroupOptions::from(settings);
+    settings.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
+    let consumer = GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, settings).await?;
     let stops = Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let takes_over_by = Instant::now() + lifetime + LAST_RECORD_TIMEOUT;
     let mut member = Member { options, group, partitions, consumer, printer, stops, takes_over_by };

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use rivven_cluster::client::{Discontinuity, GroupPositions, RecordPosition};
 use rivven_cluster::id::{Offset, PartitionId};
-use rivven_cluster::quic::{ConsumeFailure, Consumed, Consumer, PartitionManager, RouteBy, StartAt};
+use rivven_cluster::quic::{
+    ConsumeFailure, Consumed, Consumer, MemoryShare, PartitionManager, Reservation, RouteBy, StartAt,
+};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -25,6 +27,8 @@ use crate::output::Failure;
 const EMPTY_ANSWERS_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Time for which a node holds a read of `--follow` while the partition has no new records.
+const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// How often a position is stored.
 const STORED_EVERY: Duration = Duration::from_secs(1);
 
@@ -63,6 +67,9 @@ pub struct ConsumeOptions {
     /// belongs to another cluster.
     #[arg(long, value_name = "ACTION", default_value = "continue")]
     on_difference: OnDivergence,
+    /// What to do if records were deleted before they were read, by retention or by a client.
+    #[arg(long, value_name = "ACTION", default_value = "continue")]
+    on_deletion: OnDeletion,
     /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
     #[arg(long)]
     json: bool,
@@ -78,6 +85,17 @@ enum OnDivergence {
     /// Fail, and keep the stored position.
     Stop,
 }
+
+#[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
+enum OnDeletion {
+    /// Report the gap, and continue at the start of the log.
+    Continue,
+    /// Fail, and keep the stored position.
+    Stop,
+}
+
+/// Records of one partition, the position after them, and the memory that they take.
+type Read = (RecordPosition, Vec<Consumed>, Reservation);
 
 impl ConsumeOptions {
     /// Returns whether the command commits before it ends by a signal.
@@ -125,6 +143,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
         }
     }
     let (sender, mut receiver) = mpsc::channel(64);
+    let memory = partitions.memory_share(numbers.end - numbers.start);
     let reader = |number: u32, from: StartAt, file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
             metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
@@ -133,8 +152,9 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
             None => (Consumer::new(partitions.clone(), topic, number, from), Some(from)),
         };
-        let (follows, on_difference) = (options.follow, options.on_difference);
-        Reader { consumer, number, from, follows, on_difference, is_away: false }.read(sender.clone())
+        let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
+        let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, is_away: false };
+        reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
     let from = if file.is_empty() || options.partition.is_some() { options.from } else { StartAt::Earliest };
@@ -170,7 +190,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
 async fn print(
     printer: &mut Printer,
     file: &mut PositionFile,
-    (position, records): (RecordPosition, Vec<Consumed>),
+    (position, records, _memory): Read,
 ) -> Result<bool, Failure> {
     if records.is_empty() {
         file.note(position);
@@ -231,6 +251,7 @@ struct Reader {
     /// Where it starts, unless it continues at a stored position.
     from: Option<StartAt>,
     on_difference: OnDivergence,
+    on_deletion: OnDeletion,
     follows: bool,
     /// Whether the current outage was reported.
     is_away: bool,
@@ -239,28 +260,29 @@ struct Reader {
 impl Reader {
     /// Reads until the end of what was committed at the start, or forever.
     /// Sends the records, each time with the position after them.
-    async fn read(mut self, sender: mpsc::Sender<(RecordPosition, Vec<Consumed>)>) -> Result<(), Failure> {
+    async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<Read>) -> Result<(), Failure> {
         let mut end = self.find_end().await?;
         if matches!((self.from, end), (Some(StartAt::Offset(from)), Some(end)) if end < from) {
             self.consumer.seek(StartAt::Latest);
         }
         let (mut wait, mut empty) = (Duration::ZERO, 0);
         while self.follows || empty < EMPTY_ANSWERS_MAX {
-            let consumed = match self.consumer.next_within(wait).await {
-                Ok(consumed) => consumed,
+            let (consumed, reservation) = match self.consumer.next_in(&memory, wait).await {
+                Ok(read) => read,
                 Err(failure) => {
+                    wait = wait.min(PAUSE);
                     self.resume_after(failure).await?;
                     end = end.min(self.find_end().await?);
                     continue;
                 }
             };
             self.is_away = false;
-            wait = PAUSE;
+            wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { PAUSE };
             empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
             let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
                 continue;
             };
-            if sender.send((position.clone(), consumed)).await.is_err()
+            if sender.send((position.clone(), consumed, reservation)).await.is_err()
                 || end.is_some_and(|end| end <= position.offset())
             {
                 return Ok(());
@@ -292,6 +314,11 @@ impl Reader {
             None => return self.wait(failure).await,
             Some(Discontinuity::Deleted { .. }) if matches!(self.from, Some(StartAt::Offset(_))) => {
                 return Err(failure.into());
+            }
+            Some(Discontinuity::Deleted { had, start }) if self.on_deletion == OnDeletion::Stop => {
+                return Err(Failure(format!(
+                    "partition {number}: the unread records from offset {had} to {start} were deleted; use `--on-deletion continue` to skip them"
+                )));
             }
             Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
             Some(other) if self.on_difference == OnDivergence::Stop => {

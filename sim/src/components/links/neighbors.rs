@@ -1,0 +1,119 @@
+//! The other users of a client's manager beside its transfer, and what each may expect.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_cluster::client::{GroupSettings, ProducerSettings, StartAt};
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::{Consumer, GroupConsumer, PartitionManager, Producer};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::Case;
+use super::cluster::{Cluster, FAR_NODE, manager};
+
+const TOPIC: &str = "neighbor";
+/// Partitions of a topic that accepts no records, and the bytes that wait for each.
+const SICK: (u32, usize) = (16, 200_000);
+/// Partitions of the backlog of a group, and the bytes in each.
+const BACKLOG: (u32, usize) = (400, 200_000);
+/// The memory of a manager for records that the application has not taken, according to the manual.
+const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Neighbor {
+    /// Writes and reads single records.
+    Quiet,
+    /// Writes to partitions with too few in-sync replicas.
+    OutOfSync,
+    /// Writes to partitions on node 2, whose disk has no room.
+    Overloaded,
+    /// Joins a group with a backlog, and never asks for records.
+    Stalled,
+}
+
+impl Neighbor {
+    /// Creates its topic.
+    pub(super) async fn prepare(self, cluster: &mut Cluster) {
+        let on = |partitions: u32, hosts: &[u8]| (0..partitions).map(|_| hosts.to_vec()).collect();
+        match self {
+            Neighbor::Quiet => cluster.create(TOPIC, on(1, &[1]), 1).await,
+            Neighbor::OutOfSync => {
+                cluster.create(TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
+                cluster.stop(FAR_NODE).await;
+            }
+            Neighbor::Overloaded => cluster.create(TOPIC, on(SICK.0, &[2]), 1).await,
+            Neighbor::Stalled => {
+                cluster.create(TOPIC, on(BACKLOG.0, &[1]), 1).await;
+                write_to_each(manager(cluster.near_client()).await, BACKLOG).join_all().await;
+            }
+        }
+    }
+
+    /// Starts it, and waits until it has got or sent what it needs at first. It runs until the result is dropped.
+    pub(super) async fn start(
+        self,
+        cluster: &Cluster,
+        partitions: &Arc<PartitionManager>,
+        case: Case,
+    ) -> JoinSet<()> {
+        let partitions = Arc::clone(partitions);
+        match self {
+            Neighbor::Quiet => JoinSet::from_iter([exchange_single_records(partitions, case)]),
+            Neighbor::OutOfSync | Neighbor::Overloaded => {
+                let writers = write_to_each(partitions, SICK);
+                sleep(case.time_of(8_000_000) + case.round_trip * 20).await;
+                writers
+            }
+            Neighbor::Stalled => {
+                let before = cluster.wire.sent(true);
+                let member =
+                    GroupConsumer::join(partitions, "stalled", TOPIC, GroupSettings::default()).await;
+                let member = member.expect("the member joins");
+                sleep(case.time_of(BUDGET_BYTES) + Duration::from_secs(5) + case.round_trip * 60).await;
+                // It holds no more than has crossed the link.
+                let received = cluster.wire.sent(true) - before;
+                assert!(
+                    (1 << 20..BUDGET_BYTES).contains(&received),
+                    "a member has received {received} bytes"
+                );
+                JoinSet::from_iter([async move {
+                    let _member = member;
+                    core::future::pending().await
+                }])
+            }
+        }
+    }
+}
+
+/// Writes one record of some bytes to each of some partitions, however long that takes.
+fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)) -> JoinSet<()> {
+    let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
+    let (producer, value) =
+        (Arc::new(Producer::new(partitions, TOPIC, settings)), Bytes::from(vec![7; bytes]));
+    let write = |number| {
+        let (producer, record) = (Arc::clone(&producer), Record { key: None, value: value.clone() });
+        async move { _ = producer.send_to(number, record).await.expect("a record is written or waits") }
+    };
+    (0..count).map(write).collect()
+}
+
+async fn exchange_single_records(partitions: Arc<PartitionManager>, case: Case) {
+    let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
+    let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Offset(Default::default()));
+    // A record may wait for the window, and for a few whole batches.
+    let limit = Duration::from_millis(500) + case.time_of(1_250_000) + case.round_trip * 3;
+    loop {
+        sleep(Duration::from_millis(300)).await;
+        let began = Instant::now();
+        producer.send(Record::default()).await.expect("a quiet topic takes a record");
+        let written = began.elapsed();
+        while consumer.next().await.expect("a quiet topic can be read").is_empty() {}
+        let read = began.elapsed() - written;
+        assert!(
+            written.max(read) <= limit,
+            "a single record is written in {written:?}, and read in {read:?}"
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! A queue in which flows, such as partitions, get equal shares of bytes.
+//!
+//! This is weighted fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). A *virtual time* counts the bytes that each waiting
+//! flow would have got if all were served at once. Items leave in the order in which they would have ended then. So a small item of a
+//! quiet flow overtakes the backlog of all others, and the items of one flow keep their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::primitives::to_u64;
+
+/// The place of an item in its queue: the virtual time at which it ends, and a serial number.
+pub(crate) type Turn = (u64, u64);
+
+/// Items of type `T` that wait, each of a flow of type `F`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct FairQueue<F: Ord, T> {
+    items: BTreeMap<Turn, (F, u64, T)>,
+    /// Number of items of each flow that has any.
+    waiting: BTreeMap<F, usize>,
+    /// Virtual time at which the last item of each flow ends, until that has passed.
+    ends: BTreeMap<F, u64>,
+    by_end: BTreeSet<(u64, F)>,
+    time: u64,
+    serial: u64,
+}
+
+impl<F: Ord, T> Default for FairQueue<F, T> {
+    fn default() -> FairQueue<F, T> {
+        let (items, waiting, ends, by_end) = Default::default();
+        FairQueue { items, waiting, ends, by_end, time: 0, serial: 0 }
+    }
+}
+
+impl<F: Copy + Ord, T> FairQueue<F, T> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Queues an item of this many bytes.
+    pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
+        self.serial += 1;
+        let turn = (self.extend(flow, to_u64(bytes)), self.serial);
+        *self.waiting.entry(flow).or_default() += 1;
+        self.items.insert(turn, (flow, to_u64(bytes), item));
+        turn
+    }
+
+    /// Takes the next item.
+    pub(crate) fn pop(&mut self) -> Option<T> {
+        self.pop_if(|_| true)
+    }
+
+    /// Takes the next item, if it satisfies a condition.
+    pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        let (turn, (_, bytes, _)) = self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
+        let turn = *turn;
+        self.advance(*bytes);
+        self.take(turn).map(|(_, item)| item)
+    }
+
+    /// Takes an item before its turn. A flow without other items then owes nothing.
+    #[cfg(any(test, feature = "quic-base"))]
+    pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
+        let (flow, item) = self.take(turn)?;
+        if !self.waiting.contains_key(&flow)
+            && let Some(end) = self.ends.remove(&flow)
+        {
+            self.by_end.remove(&(end, flow));
+        }
+        Some(item)
+    }
+
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn get_mut(&mut self, turn: Turn) -> Option<&mut T> {
+        self.items.get_mut(&turn).map(|(.., item)| item)
+    }
+
+    fn take(&mut self, turn: Turn) -> Option<(F, T)> {
+        let (flow, _, item) = self.items.remove(&turn)?;
+        if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
+            self.waiting.insert(flow, count - 1);
+        }
+        Some((flow, item))
+    }
+
+    /// Counts bytes that a flow has got beyond those of its items. They are free while nobody waits.
+    pub(crate) fn charge(&mut self, flow: F, bytes: usize) {
+        if !self.is_empty() && bytes > 0 {
+            self.extend(flow, to_u64(bytes));
+            self.advance(to_u64(bytes));
+        }
+    }
+
+    /// Postpones the end of a flow, and returns it.
+    fn extend(&mut self, flow: F, bytes: u64) -> u64 {
+        let before = self.ends.get(&flow).copied().unwrap_or_default();
+        let end = before.max(self.time).saturating_add(bytes);
+        self.by_end.remove(&(before, flow));
+        self.by_end.insert((end, flow));
+        self.ends.insert(flow, end);
+        end
+    }
+
+    /// Shares bytes that were served among the waiting flows.
+    fn advance(&mut self, bytes: u64) {
+        self.time = self.time.saturating_add(bytes.div_ceil(to_u64(self.waiting.len().max(1))));
+        // Each item adds at most one flow, so this keeps up.
+        for _ in 0..2 {
+            let Some((_, flow)) = self.by_end.first().copied().filter(|(end, _)| *end <= self.time) else {
+                break;
+            };
+            self.by_end.pop_first();
+            self.ends.remove(&flow);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_item_of_a_quiet_flow_overtakes_a_backlog() {
+        let mut queue = FairQueue::default();
+        for flow in 0..64 {
+            queue.push(flow, 256_000, flow);
+        }
+        for busy in 0..60 {
+            assert_eq!(queue.pop(), Some(busy));
+            queue.push(busy, 256_000, busy);
+            queue.push(99, 100, 99);
+            assert_eq!(queue.pop(), Some(99));
+        }
+    }
+
+    #[test]
+    fn flows_get_equal_bytes_whatever_the_size_of_their_items() {
+        let (mut queue, mut served) = (FairQueue::default(), [0_usize; 3]);
+        // The last flow underestimates its items.
+        let sizes = [(1000, 0), (50_000, 0), (1000, 99_000)];
+        for (flow, (bytes, _)) in sizes.into_iter().enumerate() {
+            queue.push(flow, bytes, flow);
+        }
+        for _ in 0..10_000 {
+            let flow = queue.pop().unwrap();
+            let (bytes, more) = sizes[flow];
+            queue.charge(flow, more);
+            served[flow] += bytes + more;
+            queue.push(flow, bytes, flow);
+        }
+        assert!(served.iter().all(|bytes| bytes.abs_diff(served[0]) < served[0] / 10), "{served:?}");
+    }
+
+    #[test]
+    fn items_of_one_flow_keep_their_order_and_past_flows_are_forgotten() {
+        let mut queue = FairQueue::default();
+        let turns =
+            [(900, 'a'), (0, 'b'), (5, 'c'), (0, 'd')].map(|(bytes, item)| queue.push(0, bytes, item));
+        assert_eq!(queue.remove(turns[2]), Some('c'));
+        assert_eq!(String::from_iter(core::iter::from_fn(|| queue.pop())), "abd");
+        for flow in 1..1000 {
+            queue.push(flow, 10, 'e');
+            queue.pop();
+        }
+        assert!(queue.ends.len() <= 1 && queue.waiting.is_empty());
+    }
+}

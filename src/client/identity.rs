@@ -1,0 +1,86 @@
+//! The identity of a producer in one partition, from which each batch in flight gets its producer ID and sequence number.
+
+use super::partition_call::Unanswered;
+use super::stamps::Stamps;
+use crate::base::id::ProducerId;
+use crate::base::rng::{Seed, Stream};
+use crate::partition::replica::io::Stamp;
+use crate::partition::replica::producers::LANES;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
+
+/// The producer IDs of one producer in one partition.
+pub(crate) struct Identity {
+    /// Sequence number of the next batch, in any lane.
+    sequence: u64,
+    /// The [lanes](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
+    idle: Vec<ProducerId>,
+    /// Unrelated IDs without a batch in flight, for a cluster below the feature level of fencing.
+    unfenced: Vec<Stamps>,
+    ids: Stream,
+}
+
+/// The producer ID and the sequence number of one batch in flight.
+pub(crate) enum Lane {
+    Fencing(Stamp),
+    Unfenced(Box<Stamps>),
+}
+
+impl Identity {
+    pub(crate) fn new(mut ids: Stream) -> Identity {
+        let first = ids.draw() / LANES * LANES;
+        let idle = (0..LANES).rev().map(|lane| ProducerId::new(first + lane)).collect();
+        Identity { sequence: 0, idle, unfenced: Vec::new(), ids }
+    }
+
+    /// Returns the lane for a batch of `count` records. At most [`LANES`] batches may be in flight.
+    pub(crate) fn begin(&mut self, count: u32, has_fencing: bool) -> Lane {
+        if has_fencing && let Some(producer) = self.idle.pop() {
+            let sequence = self.sequence;
+            self.sequence += u64::from(count);
+            return Lane::Fencing(Stamp { producer, sequence });
+        }
+        Lane::Unfenced(Box::new(self.unfenced.pop().unwrap_or_else(|| {
+            let later = Seed::new(self.ids.draw()).stream("producer of a partition", 0);
+            Stamps::new(ProducerId::new(self.ids.draw()), later)
+        })))
+    }
+
+    /// Takes back the lane of a batch that no leader has written, or ever will.
+    pub(crate) fn abandon(&mut self, lane: Lane) {
+        match lane {
+            Lane::Fencing(stamp) => self.idle.push(stamp.producer),
+            // A batch in flight may wait for this stamp, so no other one may get it.
+            Lane::Unfenced(_) => {}
+        }
+    }
+
+    /// Takes back the lane of a batch of `count` records that is not sent again.
+    pub(crate) fn end(&mut self, lane: Lane, outcome: &Result<Answer, Unanswered>, count: u32) {
+        match lane {
+            Lane::Fencing(stamp) => self.idle.push(stamp.producer),
+            Lane::Unfenced(mut stamps) => {
+                stamps.ended(outcome, count);
+                self.unfenced.push(*stamps);
+            }
+        }
+    }
+}
+
+impl Lane {
+    pub(crate) fn stamp(&self) -> Stamp {
+        match self {
+            Lane::Fencing(stamp) => *stamp,
+            Lane::Unfenced(stamps) => stamps.next(),
+        }
+    }
+
+    /// Returns the question that appends the batch of this lane.
+    pub(crate) fn question(&self, produce: Produce) -> Question {
+        let produce = Produce { stamp: Some(self.stamp()), ..produce };
+        match self {
+            Lane::Fencing(_) => Question::Fencing(None, produce),
+            Lane::Unfenced(_) => Question::Plain(PartitionRequest::Produce(produce)),
+        }
+    }
+}

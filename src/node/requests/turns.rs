@@ -1,0 +1,82 @@
+//! Keeps a leader without room from rejecting the same proposal for ever.
+//!
+//! A free slot goes to whichever proposal arrives next, and a caller that was just answered is back sooner than one that pauses
+//! between its retries. So the leader remembers the proposals that it has rejected, and keeps its last free slot for the one
+//! that has been retried for longest.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::codec;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Proposal;
+
+/// Time without a retry after which a proposal loses its turn. A client pauses for at most 60 ms.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// Time for which a proposal must have been retried before a slot is kept for it.
+const STARVES_AFTER: Duration = Duration::from_millis(250);
+/// Maximum number of proposals that are remembered. The others get a place when these have had their turns.
+const WAITING_MAX: usize = 64;
+
+/// The proposals that were rejected for lack of room.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Turns {
+    /// Times of the first and the last rejection, by the hash of the proposal.
+    waiting: BTreeMap<u64, (Instant, Instant)>,
+}
+
+impl Turns {
+    /// Returns whether a proposal may take one of the `free` slots.
+    pub(in crate::node) fn admit(&mut self, now: Instant, free: usize, proposal: &Proposal) -> bool {
+        if free > 1 && self.waiting.is_empty() {
+            return true;
+        }
+        self.waiting.retain(|_, (_, last)| now < *last + SILENCE_MAX);
+        let own = identify(proposal);
+        let starving = self.waiting.iter().filter(|(_, (first, last))| *first + STARVES_AFTER <= *last);
+        let next = starving.min_by_key(|(_, (first, _))| *first).map(|(hash, _)| *hash);
+        if free > 1 || (free == 1 && next.is_none_or(|next| next == own)) {
+            self.waiting.remove(&own);
+            return true;
+        }
+        if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&own) {
+            self.waiting.entry(own).or_insert((now, now)).1 = now;
+        }
+        false
+    }
+}
+
+/// Returns a number that all retries of a proposal share.
+fn identify(proposal: &Proposal) -> u64 {
+    match proposal {
+        Proposal::Once { ticket, .. } => xxh3_64(&codec::encode(&(ticket.session, ticket.number))),
+        Proposal::Command(command) => xxh3_64(command),
+        Proposal::Open { lifetime } => xxh3_64(&codec::encode(lifetime)),
+        Proposal::Metadata(command) => xxh3_64(&codec::encode(command)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admit(turns: &mut Turns, millis: u64, free: usize, command: &'static str) -> bool {
+        turns.admit(Instant::ORIGIN + Duration::from_millis(millis), free, &Proposal::Command(command.into()))
+    }
+
+    #[test]
+    fn last_slot_waits_for_the_proposal_that_is_retried_longest_until_it_falls_silent() {
+        let turns = &mut Turns::default();
+        for (millis, command) in [(0, "first"), (10, "second"), (300, "first"), (310, "second")] {
+            assert!(!admit(turns, millis, 0, command));
+        }
+        assert!(
+            admit(turns, 320, 2, "new") && !admit(turns, 330, 1, "new") && !admit(turns, 340, 1, "second")
+        );
+        assert!(admit(turns, 350, 1, "first"));
+        assert!(!admit(turns, 830, 1, "other") && admit(turns, 840, 1, "other"));
+    }
+}

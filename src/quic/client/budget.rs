@@ -1,0 +1,167 @@
+//! The memory for records that a manager has read, and the application has not taken yet.
+//!
+//! Each consumer or group member has a *share*, for all of its partitions. A share can grow only while it is smaller than the
+//! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves room for
+//! the others. One read of each share is always admitted, and nothing can stop it altogether.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use crate::base::knobs::Knob;
+use crate::base::primitives::{lock, saturating_u32, to_usize};
+
+/// Size of the budget in bytes.
+const BYTES: usize = 32 * 1024 * 1024;
+/// Smallest and largest size of a read in bytes. A single batch may exceed it.
+pub(super) const READ_BYTES: [u32; 2] = [16 * 1024, 1024 * 1024];
+/// Factor by which a share may exceed the rest of the budget for records that have arrived already.
+const ARRIVED_FACTOR: usize = 3;
+
+/// The bytes that all shares of a manager hold. Its lock also guards their counters.
+#[derive(Clone, Default)]
+pub(super) struct Budget(Arc<Mutex<usize>>);
+
+/// The part of a manager's memory that one reader of any number of partitions uses.
+#[derive(Clone)]
+pub struct MemoryShare(Arc<Share>);
+
+struct Share {
+    budget: Budget,
+    /// Size of a read, in bytes.
+    read_bytes: u32,
+    /// Bytes of all reservations, and of those that do not read ahead.
+    held: AtomicUsize,
+    demanded: AtomicUsize,
+    /// Memory of the largest recent read.
+    recent: AtomicUsize,
+    /// The queue of the reads that wait for room.
+    turn: tokio::sync::Mutex<()>,
+    has_shrunk: Notify,
+}
+
+/// Bytes of a share, which return to the budget when this is dropped.
+pub struct Reservation {
+    share: Arc<Share>,
+    bytes: usize,
+    reads_ahead: bool,
+}
+
+impl Budget {
+    pub(super) fn share(&self, partitions: u32) -> MemoryShare {
+        let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES[0], READ_BYTES[1]);
+        let (held, demanded, turn, has_shrunk) = Default::default();
+        let (budget, recent) = (self.clone(), AtomicUsize::new(to_usize(READ_BYTES[1])));
+        MemoryShare(Arc::new(Share { budget, read_bytes, held, demanded, recent, turn, has_shrunk }))
+    }
+}
+
+impl MemoryShare {
+    pub(super) fn read_bytes(&self) -> u32 {
+        self.0.read_bytes
+    }
+
+    /// Returns the memory that the read of an unknown partition is expected to take.
+    pub(super) fn expected(&self) -> usize {
+        self.0.recent.load(Relaxed).max(to_usize(READ_BYTES[0]))
+    }
+
+    /// Notes the memory that a read has taken.
+    pub(super) fn note_read(&self, bytes: usize) {
+        self.0.recent.store(bytes.max(self.0.recent.load(Relaxed) / 8 * 7), Relaxed);
+    }
+
+    fn nothing(&self, reads_ahead: bool) -> Reservation {
+        Reservation { share: Arc::clone(&self.0), bytes: 0, reads_ahead }
+    }
+
+    /// Waits for room, behind the other reads of this share.
+    pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
+        let mut reservation = self.nothing(false);
+        if bytes > 0 {
+            let _turn = self.0.turn.lock().await;
+            while !reservation.resize_within(bytes, 1) {
+                self.0.has_shrunk.notified().await;
+            }
+        }
+        reservation
+    }
+
+    /// Reserves room for reading ahead, if there is any that no other read waits for.
+    pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
+        let (_turn, mut reservation) = (self.0.turn.try_lock().ok()?, self.nothing(true));
+        reservation.resize_within(bytes, 1).then_some(reservation)
+    }
+}
+
+impl Reservation {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Makes it as large as the records that have arrived. Returns `false` if there is no room for them.
+    pub(super) fn resize(&mut self, bytes: usize) -> bool {
+        self.resize_within(bytes, ARRIVED_FACTOR)
+    }
+
+    /// Changes its size, unless the share would grow beyond `factor` times the rest of the budget.
+    fn resize_within(&mut self, bytes: usize, factor: usize) -> bool {
+        let (share, mut used) = (&self.share, lock(&self.share.budget.0));
+        let [all, held] = [*used, share.held.load(Relaxed)].map(|sum| sum - self.bytes + bytes);
+        let is_only_read = !self.reads_ahead && share.demanded.load(Relaxed) == self.bytes;
+        if bytes > self.bytes
+            && !is_only_read
+            && held > factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(all)
+        {
+            return false;
+        }
+        *used = all;
+        share.held.store(held, Relaxed);
+        if !self.reads_ahead {
+            share.demanded.store(share.demanded.load(Relaxed) - self.bytes + bytes, Relaxed);
+        }
+        if core::mem::replace(&mut self.bytes, bytes) > bytes {
+            share.has_shrunk.notify_one();
+        }
+        true
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    async fn fill(share: &MemoryShare) -> Vec<Reservation> {
+        let mut all = Vec::new();
+        while let Ok(reservation) = timeout(Duration::from_secs(1), share.reserve(MIB)).await {
+            all.push(reservation);
+        }
+        all
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_readers_leave_room_and_each_gets_one_read() {
+        let (budget, mut held) = (Budget::default(), Vec::new());
+        for _ in 0..7 {
+            held.push(fill(&budget.share(1)).await);
+        }
+        assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [16, 8, 4, 2, 1, 1, 1]);
+        assert!(budget.share(1).reserve_ahead(1).is_none() && !held[0][0].resize(2 * MIB));
+        held.clear();
+        assert_eq!(*lock(&budget.0), 0);
+    }
+}

@@ -1,0 +1,103 @@
+//! A batch in flight, and the senders that wait for its records.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::queued::{Caller, ProduceFailure, Written};
+use crate::base::id::Offset;
+use crate::base::primitives::to_u64;
+use crate::client::{Lane, Unanswered};
+use crate::partition::replicas::io::Answer;
+use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, Target};
+use crate::quic::client::rounds::Round;
+
+pub(super) struct InFlight {
+    pub(super) request: LeaderRequest,
+    /// `None` unless the producer is idempotent.
+    pub(super) lane: Option<Lane>,
+    pub(super) bytes: usize,
+    /// The senders of its last records, with their deadlines.
+    callers: VecDeque<(Instant, Caller)>,
+    /// Number of the records before those, whose outcome was reported as unknown.
+    reported: u64,
+    _round: Option<Arc<Round>>,
+}
+
+impl InFlight {
+    pub(super) fn new(
+        request: LeaderRequest,
+        lane: Option<Lane>,
+        bytes: usize,
+        callers: VecDeque<(Instant, Caller)>,
+        round: Option<Arc<Round>>,
+    ) -> InFlight {
+        InFlight { request, lane, bytes, callers, reported: 0, _round: round }
+    }
+
+    /// Returns the deadline of its oldest record that has no outcome yet.
+    pub(super) fn expires_at(&self) -> Option<Instant> {
+        self.callers.front().map(|(deadline, _)| *deadline)
+    }
+
+    /// Fails the records whose deadlines have passed. They leave the batch if no leader can have written it. Returns whether the
+    /// batch still has records.
+    pub(super) fn expire(&mut self, target: &Target) -> bool {
+        let now = Instant::now();
+        let expired = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
+        if expired == 0 {
+            return true;
+        }
+        let kept = self.callers.len() - expired;
+        let unwritten = self.request.keep_last(target, kept);
+        let outcome = match (&unwritten, self.request.outcome()) {
+            (Some(reason), _) => Err(ProduceFailure::TooLate(reason.clone())),
+            // It waits only for the batches before it.
+            (None, Some(outcome)) => written(&outcome),
+            (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
+        };
+        tell(self.callers.drain(..expired), self.reported, &outcome);
+        self.reported = if unwritten.is_some() { 0 } else { self.reported + to_u64(expired) };
+        kept > 0 || unwritten.is_none()
+    }
+
+    /// Reports the result of a batch that has ended to its senders, and returns it.
+    pub(super) fn report(self) -> Result<Answer, Unanswered> {
+        let outcome = self.request.end();
+        let result = written(&outcome);
+        if let Err(error) = &result {
+            tracing::debug!("a batch of {} bytes: {error}", self.bytes);
+        }
+        tell(self.callers.into_iter(), self.reported, &result);
+        outcome.result
+    }
+}
+
+/// Returns the result for the first record of a batch.
+fn written(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
+    match (&outcome.route, outcome.result.clone()) {
+        (Some(route), Ok(Answer::Produced { first })) => {
+            Ok(Written { partition: route.partition, offset: first })
+        }
+        (_, Ok(_)) => Err(ProduceFailure::Unknown("unexpected answer".to_owned())),
+        (_, Err(Unanswered::Failed(error))) => Err(error.into()),
+        (_, Err(Unanswered::TooLate(reason))) => Err(ProduceFailure::TooLate(reason)),
+        (_, Err(Unanswered::Refused(error))) => Err(error.into()),
+        (_, Err(Unanswered::Unknown(reason))) => Err(ProduceFailure::Unknown(reason)),
+    }
+}
+
+/// Passes the result of a batch to the senders of its records from `index` on.
+fn tell(
+    callers: impl Iterator<Item = (Instant, Caller)>,
+    index: u64,
+    result: &Result<Written, ProduceFailure>,
+) {
+    for ((_, caller), index) in callers.zip(index..) {
+        let own =
+            |first: Written| Written { offset: first.offset.map(|first: Offset| first.plus(index)), ..first };
+        // The sender may have given up.
+        let _ = caller.result.send(result.clone().map(own));
+    }
+}

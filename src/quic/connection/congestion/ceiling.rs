@@ -1,0 +1,65 @@
+//! An upper bound of the congestion window: the bytes that the path delivers in its shortest round trip, plus a queue of 250 ms.
+//!
+//! CUBIC grows until a packet is lost, so it fills whatever queue a router has. Behind a queue of seconds, heartbeats are late and
+//! handshakes time out. The ceiling shrinks the window when the round trip grows, as in FAST TCP. It has no effect behind a shorter
+//! queue, where CUBIC shares the link with other flows.
+
+use core::time::Duration;
+use std::time::Instant;
+
+use super::floor::scale;
+
+/// Longest queue that a connection builds.
+const QUEUE_MAX: Duration = Duration::from_millis(250);
+/// Bytes that a connection may have in flight beyond that. They make the shares of several connections converge.
+const EXTRA_BYTES: u64 = 16 * 1024;
+
+#[derive(Clone, Copy)]
+pub(super) struct Ceiling {
+    /// Start of the current period, and the bytes that were acknowledged in it.
+    period: (Instant, u64),
+    /// Bytes that were acknowledged per period before that.
+    previous: u64,
+    /// Whether the path has a queue of more than half the maximum.
+    is_queued: bool,
+}
+
+impl Ceiling {
+    pub(super) fn new(now: Instant) -> Ceiling {
+        Ceiling { period: (now, 0), previous: 0, is_queued: false }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        if self.is_queued { self.period.1.max(self.previous) + EXTRA_BYTES } else { u64::MAX }
+    }
+
+    /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
+    pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
+        let ((began, acknowledged), length) = (self.period, shortest + QUEUE_MAX);
+        if now >= began + length {
+            self.previous = scale(acknowledged, length, now - began);
+            self.period = (now, 0);
+        }
+        self.period.1 += bytes;
+        self.is_queued = smoothed > shortest + QUEUE_MAX / 2;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ceiling_follows_the_rate_of_a_path_with_a_long_queue() {
+        let (began, shortest) = (Instant::now(), Duration::from_millis(50));
+        let mut ceiling = Ceiling::new(began);
+        for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + EXTRA_BYTES)] {
+            let began = ceiling.period.0;
+            for step in 1..=100 {
+                let now = began + Duration::from_millis(10) * step;
+                ceiling.acknowledge(now, 2500, shortest, shortest + Duration::from_millis(queue_ms));
+            }
+            assert_eq!(ceiling.bytes(), expected);
+        }
+    }
+}
