@@ -1,8 +1,9 @@
 //! A queue in which flows, such as partitions, get equal shares of bytes.
 //!
-//! This is weighted fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). A *virtual time* counts the bytes that each waiting
-//! flow would have got if all were served at once. Items leave in the order in which they would have ended then. So a small item of a
-//! quiet flow overtakes the backlog of all others, and the items of one flow keep their order.
+//! This is fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). Each item starts and ends at a *virtual time*, which counts the
+//! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
+//! waits (Goyal, Vin and Cheng, 1996). So a small item of a quiet flow overtakes the backlog of all others, and the items of one flow
+//! keep their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,9 @@ pub(crate) type Turn = (u64, u64);
 /// Items of type `T` that wait, each of a flow of type `F`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
+    /// The items with their flows and starts.
     items: BTreeMap<Turn, (F, u64, T)>,
+    starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     waiting: BTreeMap<F, usize>,
     /// Virtual time at which the last item of each flow ends, until that has passed.
@@ -28,8 +31,8 @@ pub(crate) struct FairQueue<F: Ord, T> {
 
 impl<F: Ord, T> Default for FairQueue<F, T> {
     fn default() -> FairQueue<F, T> {
-        let (items, waiting, ends, by_end) = Default::default();
-        FairQueue { items, waiting, ends, by_end, time: 0, serial: 0 }
+        let (items, starts, waiting, ends, by_end) = Default::default();
+        FairQueue { items, starts, waiting, ends, by_end, time: 0, serial: 0 }
     }
 }
 
@@ -42,8 +45,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
         self.serial += 1;
         let turn = (self.extend(flow, to_u64(bytes)), self.serial);
+        let start = turn.0 - to_u64(bytes);
         *self.waiting.entry(flow).or_default() += 1;
-        self.items.insert(turn, (flow, to_u64(bytes), item));
+        self.starts.insert((start, self.serial));
+        self.items.insert(turn, (flow, start, item));
         turn
     }
 
@@ -54,10 +59,17 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes the next item, if it satisfies a condition.
     pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        let (turn, (_, bytes, _)) = self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
-        let turn = *turn;
-        self.advance(*bytes);
-        self.take(turn).map(|(_, item)| item)
+        let (&turn, _) = self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
+        let (_, item) = self.take(turn)?;
+        self.time = self.time.max(self.starts.first().map_or(turn.0, |(start, _)| turn.0.min(*start)));
+        // Each item adds at most one flow, so forgetting two keeps up.
+        for _ in 0..2 {
+            if let Some((end, flow)) = self.by_end.first().copied().filter(|(end, _)| *end <= self.time) {
+                self.by_end.remove(&(end, flow));
+                self.ends.remove(&flow);
+            }
+        }
+        Some(item)
     }
 
     /// Takes an item before its turn. A flow without other items then owes nothing.
@@ -78,7 +90,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     fn take(&mut self, turn: Turn) -> Option<(F, T)> {
-        let (flow, _, item) = self.items.remove(&turn)?;
+        let (flow, start, item) = self.items.remove(&turn)?;
+        self.starts.remove(&(start, turn.1));
         if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
             self.waiting.insert(flow, count - 1);
         }
@@ -89,7 +102,6 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     pub(crate) fn charge(&mut self, flow: F, bytes: usize) {
         if !self.is_empty() && bytes > 0 {
             self.extend(flow, to_u64(bytes));
-            self.advance(to_u64(bytes));
         }
     }
 
@@ -101,19 +113,6 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.by_end.insert((end, flow));
         self.ends.insert(flow, end);
         end
-    }
-
-    /// Shares bytes that were served among the waiting flows.
-    fn advance(&mut self, bytes: u64) {
-        self.time = self.time.saturating_add(bytes.div_ceil(to_u64(self.waiting.len().max(1))));
-        // Each item adds at most one flow, so this keeps up.
-        for _ in 0..2 {
-            let Some((_, flow)) = self.by_end.first().copied().filter(|(end, _)| *end <= self.time) else {
-                break;
-            };
-            self.by_end.pop_first();
-            self.ends.remove(&flow);
-        }
     }
 }
 
@@ -129,7 +128,11 @@ mod tests {
         }
         for busy in 0..60 {
             assert_eq!(queue.pop(), Some(busy));
-            queue.push(busy, 256_000, busy);
+            queue.charge(busy, 1_000_000);
+            // Only some of the flows have more.
+            if busy % 4 == 0 {
+                queue.push(busy, 256_000, busy);
+            }
             queue.push(99, 100, 99);
             assert_eq!(queue.pop(), Some(99));
         }

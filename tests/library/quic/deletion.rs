@@ -1,10 +1,11 @@
-//! A consumer deletes records only from the log to which its position refers.
+//! A consumer deletes records only from the log to which its position refers, and a group can stop at records that are gone.
 
 use std::sync::Arc;
 
-use rivven_cluster::client::RecordPosition;
+use rivven_cluster::client::{GroupConsumer, GroupFailure, GroupOptions, GroupPositions, RecordPosition};
 use rivven_cluster::id::Offset;
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::replicas::io::PartitionRequestError;
 use rivven_cluster::quic::{
     ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings, StartAt,
 };
@@ -57,6 +58,7 @@ async fn position_in_a_deleted_topic_deletes_nothing_from_its_successor() {
         let mut resumed = Consumer::resume(partitions.clone(), TOPIC, position.clone());
         assert_eq!(resumed.delete_before(position.offset()).await, Ok(position.offset()));
         assert_eq!(resumed.position(), Some(&position));
+        assert_eq!(partitions.delete_records(TOPIC, &position).await, Ok(position.offset()));
     }
     nodes.shutdown().await.expect("they stop");
 }
@@ -66,7 +68,40 @@ async fn position_in_another_cluster_deletes_nothing() {
     let ((nodes, partitions), (other_nodes, others)) = tokio::join!(cluster(), cluster());
     tokio::join!(create(&partitions), create(&others));
     let (_, position) = read_all(&partitions).await;
+    let replaced = PartitionError::TopicReplaced(TOPIC.to_owned());
+    assert_eq!(others.delete_records(TOPIC, &position).await, Err(replaced.into()));
     assert_is_replaced(&mut Consumer::resume(others.clone(), TOPIC, position)).await;
     read_all(&others).await;
     tokio::try_join!(nodes.shutdown(), other_nodes.shutdown()).expect("they stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_that_stops_at_a_deletion_reads_on_only_after_a_reset() {
+    let (nodes, partitions) = cluster().await;
+    create(&partitions).await;
+    let positions = GroupPositions::new(partitions.clone(), "workers", TOPIC);
+    let reset = async |to| {
+        let position = positions.find(0, to).await.expect("it is in the log");
+        positions.store(&[position]).await.expect("it is stored");
+    };
+    reset(StartAt::Offset(Offset::new(1))).await;
+    let (_, read) = read_all(&partitions).await;
+    partitions.delete_records(TOPIC, &read.before(Offset::new(3))).await.expect("they are deleted");
+
+    let mut options = GroupOptions::default();
+    options.stops_at_deletion = true;
+    let mut member =
+        GroupConsumer::join_with(partitions.clone(), "workers", TOPIC, options).await.expect("it joins");
+    let gap = PartitionRequestError::OutOfRange { start: Offset::new(3), end: Offset::new(RECORDS) };
+    assert_eq!(member.next().await, Err(GroupFailure::Partition { number: 0, failure: gap.into() }));
+    reset(StartAt::Earliest).await;
+    let records = loop {
+        // The member may repeat the failure until it has noticed the reset.
+        if let Ok(batch) = member.next().await {
+            break batch.records;
+        }
+    };
+    assert_eq!(records[0].offset, Offset::new(3));
+    drop(member);
+    nodes.shutdown().await.expect("they stop");
 }

@@ -18,7 +18,7 @@ use rivven_cluster::quic::{
 use rivven_cluster::testing::TestCluster;
 use tokio::task::JoinSet;
 
-use crate::quic::harness::{builder, start};
+use crate::quic::harness::{builder, poll, start};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -220,5 +220,54 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     );
     let mut nothing = Consumer::new(partitions.clone(), "strict", 0, StartAt::Earliest);
     assert_eq!(nothing.offsets().await.expect("it is led").end, Offset::new(0));
+    nodes.shutdown().await.expect("they stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_avoid_a_partition_without_a_leader_and_are_never_unknown_there() {
+    let (mut nodes, partitions) = cluster().await;
+    let topic = NewTopic { replicas: Some(1), ..NewTopic::new("orders", 3) };
+    partitions.create_topic(topic).await.expect("it is created");
+    let route = |number| partitions.route("orders", RouteBy::Partition(number));
+    let lost =
+        (0..3).find(|number| route(*number).is_ok_and(|it| it.leader.value() == 3)).expect("it has one");
+    nodes.stop(3).await.expect("it stops");
+    poll(async || route(lost), Result::is_err).await.expect_err("it has no leader");
+
+    let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+    for number in 0..6 {
+        let written = producer.send(record(number.to_string())).await.expect("it is written");
+        assert_ne!(written.partition.number, lost);
+    }
+    // The later records share a batch, and their deadlines differ.
+    let settings = ProducerSettings { timeout: Duration::from_millis(400), ..ProducerSettings::default() };
+    let (producer, mut sends) =
+        (Arc::new(Producer::new(partitions.clone(), "orders", settings)), JoinSet::new());
+    for number in 0..8 {
+        let producer = producer.clone();
+        sends.spawn(async move { producer.send_to(lost, record(number.to_string())).await });
+        tokio::time::sleep(Duration::from_millis(40)).await;
+    }
+    for sent in sends.join_all().await {
+        assert!(matches!(sent, Err(ProduceFailure::TooLate(_))), "{sent:?}");
+    }
+    nodes.shutdown().await.expect("they stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_types, reason = "the nodes read the same clock")]
+async fn search_by_the_system_time_finds_each_later_record() {
+    let (nodes, partitions) = cluster().await;
+    partitions.create_topic(NewTopic::new("orders", 1)).await.expect("it is created");
+    let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+    let mut consumer = Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest);
+    for number in 0..12 {
+        let before = std::time::SystemTime::now();
+        let written = producer.send(record(number.to_string())).await.expect("it is written");
+        let found = consumer.offset_at_time(before).await.expect("the leader answers");
+        assert!(Some(found) <= written.offset);
+        assert_eq!(consumer.offset_at_time(before + PATIENCE * 10).await, Ok(Offset::new(number + 1)));
+        tokio::time::sleep(Duration::from_millis(90)).await;
+    }
     nodes.shutdown().await.expect("they stop");
 }

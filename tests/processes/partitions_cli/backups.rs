@@ -258,6 +258,18 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
             assert_eq!(nodes.shown(&["consume", "orders", "--from", offset, "--count", "1"], 4), record);
         }
         assert!(fails(&["consume", "orders", "--config", &nodes.config(4)]).contains("offset 1"));
+        let inside = fails(&[
+            "topic",
+            "trim",
+            "orders",
+            "--partition",
+            "0",
+            "--before",
+            "2",
+            "--config",
+            &nodes.config(4),
+        ]);
+        assert!(inside.contains("use `--before 4`"), "{inside}");
         let trimmed = nodes.shown(&["topic", "trim", "orders", "--partition", "0", "--before", "6"], 4);
         assert!(trimmed.contains("starts at offset 6"), "{trimmed}");
         assert_eq!(nodes.lines("orders", 4), ["last"]);

@@ -11,6 +11,7 @@ use rivven_cluster::client::PartitionSettings;
 use rivven_cluster::driver::Clock;
 use rivven_cluster::id::{NodeId, PeerName, Term};
 use rivven_cluster::node::{Caller, Config, Partitioning};
+use rivven_cluster::partition::log::Room;
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, TopicSpec};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
@@ -134,12 +135,11 @@ impl Cluster {
             name(host),
             (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
         );
-        let partitioning = config.partitioning.insert(Partitioning::default());
-        if self.overloaded == Some(host) {
-            partitioning.replicas.unwritten_bytes_max = 1;
-        }
+        config.partitioning = Some(Partitioning::default());
         let (seams, own_client) = (self.environment(host, Some(PORT)), self.environment(host, None));
-        let (storage, durable) = self.media.entry(host).or_default().open();
+        let (storage, mut durable) = self.media.entry(host).or_default().open();
+        let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
+        durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
         let parts = Parts { seams, gossip: None, storage, durable, clock: self.clock };
         let builder = NodeBuilder::new(
             config,

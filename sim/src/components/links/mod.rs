@@ -12,7 +12,7 @@
 //!
 //! | Invariant | Limit |
 //! |---|---|
-//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70% |
+//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% behind a queue of 20 ms or less |
 //! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
@@ -129,6 +129,11 @@ impl Case {
         self.records() * self.record_bytes * u64::from(self.partitions)
     }
 
+    /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
+    fn used_min(&self) -> u64 {
+        if self.queue <= Duration::from_millis(20) { 50 } else { 70 }
+    }
+
     /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
     fn start_limit(&self) -> Duration {
         Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
@@ -177,7 +182,9 @@ impl Component for Links {
             runtime.block_on(async { timeout(limit, transfer).await })
         });
         let (holds, result) = match measured {
-            Ok(Ok(measured)) => (measured.used >= 70 && measured.sent <= 120, measured.to_string()),
+            Ok(Ok(measured)) => {
+                (measured.used >= case.used_min() && measured.sent <= 120, measured.to_string())
+            }
             Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
             Err(panic) => (false, panic),
         };

@@ -42,6 +42,8 @@ impl Neighbor {
             Neighbor::OutOfSync => {
                 cluster.create(TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
                 cluster.stop(FAR_NODE).await;
+                // By then, the node is fenced.
+                sleep(Duration::from_secs(15)).await;
             }
             Neighbor::Overloaded => cluster.create(TOPIC, on(SICK.0, &[2]), 1).await,
             Neighbor::Stalled => {

@@ -6,10 +6,11 @@ use crate::partition::replicas::mailboxes::Answers;
 
 impl World {
     /// Returns a world with exchanges, and three batches of two records.
-    fn with_batches() -> World {
+    pub(super) fn with_batches() -> World {
         let mut world = World::new(1, Settings::default());
         for host in world.hosts.values_mut() {
             host.replicas.note_cluster(Some(ClusterId::new(1)));
+            host.replicas.note_level(exchange::FENCING);
         }
         for _ in 0..3 {
             world.produce(1, 0, &["a", "b"]);
@@ -18,7 +19,7 @@ impl World {
         world
     }
 
-    fn exchange(&mut self, bytes: u32, questions: Vec<Question>) {
+    pub(super) fn exchange(&mut self, bytes: u32, questions: Vec<Question>) {
         let partition = self.partition(0);
         let epoch = self.metadata.partition(partition).unwrap().leader_epoch;
         let questions =
@@ -30,7 +31,7 @@ impl World {
         assert!(leader.handle_exchange(self.now, RequestId::new(self.requests), exchange, |_| Ok(())));
     }
 
-    fn exchanged(&mut self) -> Vec<Answers> {
+    pub(super) fn exchanged(&mut self) -> Vec<Answers> {
         let leader = &mut self.hosts.get_mut(&id(1)).unwrap().replicas;
         core::iter::from_fn(|| leader.poll_exchanged()).map(|(_, reply)| reply.answers).collect()
     }

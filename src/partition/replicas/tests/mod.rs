@@ -17,6 +17,7 @@ use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::retention::Retention;
 
 mod attacks;
+mod deletion;
 mod exchanges;
 mod links;
 mod reading;
@@ -47,6 +48,7 @@ struct World {
     topic: TopicId,
     settings: Settings,
     messages: VecDeque<(NodeId, NodeId, Message)>,
+    restarts: Vec<(NodeId, NodeId, Traffic)>,
     proposals: Vec<Vec<Alteration>>,
     replies: BTreeMap<RequestId, Result<Answer, PartitionRequestError>>,
     requests: u64,
@@ -72,6 +74,7 @@ impl World {
             topic: TopicId::new(0),
             settings,
             messages: VecDeque::new(),
+            restarts: Vec::new(),
             proposals: Vec::new(),
             replies: BTreeMap::new(),
             requests: 0,
@@ -158,7 +161,10 @@ impl World {
 
     fn restart(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
+        let (level, cluster) = (host.replicas.level, host.replicas.cluster);
         host.replicas = Replicas::start(id(node), self.settings, host.disk.stored());
+        host.replicas.note_cluster(cluster);
+        host.replicas.note_level(level);
         host.is_up = true;
         host.boot += 1;
         self.register(node);
@@ -198,6 +204,10 @@ impl World {
             self.order(Command::AlterPartitions(alterations));
             is_busy = true;
         }
+        for (from, to, traffic) in core::mem::take(&mut self.restarts) {
+            self.hosts.get_mut(&to).unwrap().replicas.handle_traffic(self.now, from, traffic);
+            is_busy = true;
+        }
         while let Some((from, to, message)) = self.messages.pop_front() {
             let host = self.hosts.get_mut(&to).unwrap();
             if host.is_up {
@@ -224,7 +234,15 @@ impl World {
         }
         let mut is_busy = false;
         host.replicas.settle(self.now);
-        while let Some(output) = host.replicas.poll() {
+        loop {
+            // The released outputs have no room for tombstones.
+            let has_tombstones =
+                |it: &mut Action| matches!(it, Action::Send { traffic: Traffic::Restart(_), .. });
+            while let Some(Action::Send { to, traffic }) = host.replicas.outputs.pop_front_if(has_tombstones)
+            {
+                self.restarts.push((node, to, traffic));
+            }
+            let Some(output) = host.replicas.poll() else { break };
             is_busy = true;
             match output {
                 Output::Change(change) => host.open.push(change),

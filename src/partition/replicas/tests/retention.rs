@@ -19,7 +19,7 @@ impl World {
     }
 
     /// So many seconds pass, in which the wall clock is told now and then.
-    fn pass(&mut self, seconds: u64) {
+    pub(super) fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds.div_ceil(10) {
             self.update_wall_clocks();
             self.sleep(1000 * seconds.min(10));
@@ -29,7 +29,7 @@ impl World {
     }
 
     /// Where the log begins at each node, on its disk.
-    fn starts(&self) -> Vec<u64> {
+    pub(super) fn starts(&self) -> Vec<u64> {
         let partition = self.partition(0);
         self.hosts.values().map(|host| host.disk.get(partition).unwrap().start().value()).collect()
     }

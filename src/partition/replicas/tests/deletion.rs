@@ -1,0 +1,97 @@
+//! Deletions at a client's request: when they are committed, and what remains of the deleted batches.
+
+use super::exchange::Question;
+use super::*;
+
+impl World {
+    /// Asks node 1 to delete, and returns its answer if there is one within some seconds.
+    fn delete(&mut self, before: u64, seconds: u64) -> Option<Result<Answer, PartitionRequestError>> {
+        self.exchange(1000, vec![Question::Delete(Offset::new(before))]);
+        self.sleep(seconds * 1000);
+        self.exchanged().into_iter().flatten().map(|(_, answer)| answer).next()
+    }
+
+    /// Sends the batch of producer 7 to a node, and returns the answer.
+    fn retry(&mut self, node: u64) -> Result<Answer, PartitionRequestError> {
+        let request = self.ask(node, 0, PartitionRequest::Produce(produce(&["once"], Some((7, 0)))));
+        self.sleep(1000);
+        self.replies[&request].clone()
+    }
+
+    fn tombstone_logs(&self) -> usize {
+        self.hosts.values().filter(|host| host.disk.get(self.partition(0).tombstones()).is_some()).count()
+    }
+}
+
+#[test]
+fn deletion_is_on_every_disk_when_it_is_acknowledged() {
+    let mut world = World::with_batches();
+    world.exchange(1000, vec![Question::Delete(Offset::new(6))]);
+    loop {
+        let is_busy = NODES.map(|node| world.drain(id(node))).contains(&true);
+        if !world.exchanged().is_empty() {
+            break;
+        }
+        assert!(world.deliver() || is_busy, "it is answered");
+    }
+    assert_eq!(world.starts(), [6; 3]);
+}
+
+#[test]
+fn deletion_takes_effect_below_min_in_sync_but_is_acknowledged_only_above() {
+    let mut world = World::with_batches();
+    world.crash(2);
+    world.crash(3);
+    let short = PartitionRequestError::NotEnoughReplicas { in_sync: 1, min_in_sync: 2 };
+    assert_eq!((world.delete(4, 4), world.starts()), (Some(Err(short)), vec![4, 0, 0]));
+    world.restart(3);
+    assert!(matches!(world.delete(4, 2), Some(Ok(Answer::Offsets { .. }))));
+    assert_eq!(world.starts(), [4, 0, 4]);
+}
+
+#[test]
+fn follower_that_never_syncs_a_deletion_leaves_the_isr() {
+    let mut world = World::with_batches();
+    world.hosts.get_mut(&id(3)).unwrap().is_up = false;
+    assert_eq!(world.delete(4, 4), Some(Err(PartitionRequestError::TimedOut)));
+    world.sleep(7000);
+    assert!(matches!(world.delete(4, 1), Some(Ok(_))) && world.in_sync(0) == 2);
+}
+
+#[test]
+fn deleted_batch_is_recognized_after_restarts_by_a_replica_that_never_had_it_until_it_expires() {
+    let mut world = World::with_batches();
+    world.crash(3);
+    assert_eq!(world.retry(1), first(6));
+    world.produce(1, 0, &["other"]);
+    world.sleep(1000);
+    assert!(matches!(world.delete(8, 1), Some(Ok(_))));
+    world.restart(3);
+    world.sleep(2000);
+    for node in [3, 2, 1] {
+        world.crash(node);
+        world.restart(node);
+        world.sleep(2000);
+        if world.metadata.partition(world.partition(0)).unwrap().leader != Some(id(node)) {
+            world.elect(0, node);
+        }
+        assert_eq!(world.retry(node), first(6), "at node {node}");
+    }
+    world.pass(70);
+    assert_eq!(world.tombstone_logs(), 3);
+    world.pass(40);
+    assert_eq!((world.tombstone_logs(), world.retry(1)), (0, first(8)));
+}
+
+#[test]
+fn tombstones_are_removed_with_their_topic() {
+    let mut world = World::with_batches();
+    assert_eq!(world.retry(1), first(6));
+    assert!(matches!(world.delete(7, 1), Some(Ok(_))) && world.tombstone_logs() == 3);
+    world.crash(3);
+    world.hosts.get_mut(&id(3)).unwrap().replicas.abandon();
+    world.order(Command::DeleteTopic { topic: world.topic });
+    world.restart(3);
+    world.run();
+    assert!(world.hosts.values().all(|host| host.disk.iter().count() == 0));
+}
