@@ -9,7 +9,6 @@ mod determinism;
 mod exhaustive;
 mod fuzz;
 mod gate;
-mod known_failures;
 mod protocol;
 mod quic;
 mod released;

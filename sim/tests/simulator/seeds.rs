@@ -321,6 +321,28 @@ fn pure_seed_122_keeps_replay() {
     );
 }
 
+/// Below feature level 5, a follower got one read for each fetch, and fetched only after its last write. With a slow disk, it
+/// copied a partition no faster than the producers filled it, so a rolling upgrade never ended.
+///
+/// Detected by `procedures`.
+#[test]
+fn pure_seed_4040_keeps_procedures() {
+    passes(
+        r#"{"format":1,"seed":12,"world":"pure","shape":{"nodes":4,"newcomers":0,"replace_after":0,"gossip_period":1000,"beat_interval":100,"relieve_after":0,"upgrade_at":3600000,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"lease_reads":true,"program":"map-upgrade","old_level":1,"stall_micros":5000,"link_kbits":100000,"records_flights":true,"uses_node_machine":true,"is_monitored":true,"has_priorities":true,"knobs":{"history-changes":8,"change-groups":8,"scan-keys":1,"deleted-keys":2,"session-keys":6,"watches-per-step":1,"applied-per-step":6,"command-batch-bytes":166,"compared-bytes":271,"metadata-history":4,"partitions-per-step":1,"plan-part":3,"batches-per-read":1,"disk-reads":1,"group-positions":3},"record_limits":{"tail_bytes":0,"answer_bytes":2000,"unwritten_bytes":1000,"waiting":24},"snapshot_bytes":20000,"clients":3,"election_min":204,"election_max":454,"heartbeat":36,"proposals_max":2,"append_bytes_max":200,"appends_in_flight_max":1,"snapshot_entries":30,"retained_entries":2,"snapshot_part_bytes":262144,"think":[0,20],"patience":2520,"shared_keys":5,"value_bytes_max":16,"message_micros":[50,8000],"write_micros":[50,150],"slow_write_in":2,"slow_write":400,"store":"segments","faults_until":7973,"quorum_until":97973,"work_until":112436,"ends":127436,"ends_early":true},"faults":[{"id":1,"begins":1500,"ends":4530,"fault":{"flapping":{"first":1,"second":2,"period":43}}},{"id":2,"begins":2166,"ends":4040,"fault":{"isolation":{"node":4}}},{"id":5,"begins":3947,"ends":5894,"fault":{"corruption":{"permille":103}}},{"id":6,"begins":4210,"ends":6821,"fault":{"truncation":{"permille":168}}},{"id":7,"begins":5525,"ends":6187,"fault":{"flapping":{"first":1,"second":4,"period":246}}},{"id":8,"begins":6119,"ends":7176,"fault":{"one-way":{"from":1,"to":3}}},{"id":9,"begins":7073,"ends":7930,"fault":{"isolation":{"node":2}}},{"id":1001,"begins":6859,"ends":6860,"fault":"rolling-upgrade"},{"id":5000,"begins":1757,"ends":97973,"fault":{"strike":{"transition":"snapshot","step":0,"victim":"message"}}},{"id":5001,"begins":2719,"ends":97973,"fault":{"strike":{"transition":"hand-over","step":3,"victim":"message"}}},{"id":5002,"begins":1626,"ends":97973,"fault":{"strike":{"transition":"hand-over","step":2,"victim":"node"}}}]}"#,
+    );
+}
+
+/// A leader with a slow disk admitted only two commands at a time. Each free slot went to whichever retry arrived next, so one
+/// caller was rejected until its timeout.
+///
+/// Detected by `availability`.
+#[test]
+fn pure_seed_2970_keeps_availability() {
+    passes(
+        r#"{"format":1,"seed":2970,"world":"pure","shape":{"nodes":4,"newcomers":1,"replace_after":0,"gossip_period":1000,"without_gossip_seeds":true,"beat_interval":0,"relieve_after":0,"upgrade_at":2500,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":4,"program":"ledger","offloads":true,"sets_alarms":true,"stall_micros":1000,"link_kbits":2000,"record_bytes_max":12000,"tidies":true,"trial":"lasting","pace":4,"is_monitored":true,"knobs":{"scan-keys":3,"deleted-keys":5,"session-keys":6,"sessions-per-entry":2,"command-batch-bytes":216,"metadata-history":4,"batches-per-read":2},"clients":5,"election_min":436,"election_max":602,"heartbeat":67,"proposals_max":2,"append_bytes_max":524288,"appends_in_flight_max":1,"snapshot_entries":30,"retained_entries":100,"snapshot_part_bytes":1000,"think":[10,310],"patience":1839,"shared_keys":3,"value_bytes_max":16,"message_micros":[1000,4000],"write_micros":[500,600],"slow_write_in":14,"slow_write":100,"store":"segments","faults_until":14761,"quorum_until":56051,"work_until":67434,"ends":82434,"ends_early":true},"faults":[{"id":1,"begins":1508,"ends":1700,"fault":"ring"},{"id":3,"begins":1856,"ends":5112,"fault":{"hand-over":{"node":1}}},{"id":4,"begins":3156,"ends":6330,"fault":{"failed-sync":{"node":2}}},{"id":5,"begins":3910,"ends":7122,"fault":{"corruption":{"permille":122}}},{"id":6,"begins":4669,"ends":8101,"fault":{"torn-writes":{"node":1}}},{"id":7,"begins":4828,"ends":6515,"fault":{"forgery":{"node":4}}},{"id":8,"begins":5111,"ends":8493,"fault":{"reordering":{"permille":325,"most":89}}},{"id":9,"begins":7807,"ends":8555,"fault":{"misdelivery":{"permille":215}}},{"id":10,"begins":8212,"ends":8605,"fault":{"full-disk":{"node":2}}},{"id":5000,"begins":2408,"ends":8760,"fault":{"strike":{"transition":"snapshot","step":9,"victim":"message"}}},{"id":5001,"begins":3394,"ends":8760,"fault":{"strike":{"transition":"snapshot","step":0,"victim":"message"}}},{"id":5002,"begins":3068,"ends":8760,"fault":{"strike":{"transition":"transfer","step":0,"victim":"leader"}}},{"id":5003,"begins":3513,"ends":8760,"fault":{"strike":{"transition":"join","step":1,"victim":"node"}}},{"id":5004,"begins":1516,"ends":8760,"fault":{"strike":{"transition":"hand-over","step":1,"victim":"peer"}}},{"id":5005,"begins":2485,"ends":8760,"fault":{"strike":{"transition":"hand-over","step":1,"victim":"peer"}}},{"id":4000,"begins":10762,"ends":56051,"fault":{"slow-sync":{"node":3,"most":300}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

@@ -110,7 +110,16 @@ pub struct View {
     pub min_in_sync: usize,
     /// Limits on the age and size of the log.
     pub retention: Retention,
-    sessions: BTreeMap<NodeId, (NodeEpoch, bool)>,
+    sessions: BTreeMap<NodeId, Session>,
+}
+
+/// The registered process of a node.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+struct Session {
+    epoch: NodeEpoch,
+    is_active: bool,
+    /// Highest feature level that it supports.
+    features: u16,
 }
 
 impl View {
@@ -124,18 +133,30 @@ impl View {
         let (min_in_sync, retention) = (partition.min_in_sync(spec.min_in_sync), spec.retention);
         let session = |node: &NodeId| {
             let record = metadata.node(*node)?;
-            Some((*node, (record.epoch, record.state == NodeState::Active)))
+            Some((
+                *node,
+                Session {
+                    epoch: record.epoch,
+                    is_active: record.state == NodeState::Active,
+                    features: record.features,
+                },
+            ))
         };
         let sessions = partition.replicas.iter().chain(nodes).filter_map(session).collect();
         Some(View { partition, min_in_sync, retention, sessions })
     }
 
     fn session(&self, node: NodeId) -> Option<NodeEpoch> {
-        self.sessions.get(&node).map(|(session, _)| *session)
+        self.sessions.get(&node).map(|session| session.epoch)
     }
 
     fn is_active(&self, node: NodeId) -> bool {
-        self.sessions.get(&node).is_some_and(|(_, is_active)| *is_active)
+        self.sessions.get(&node).is_some_and(|session| session.is_active)
+    }
+
+    /// Returns whether a node supports a feature level, which the cluster need not have yet.
+    pub(super) fn supports(&self, node: NodeId, level: u16) -> bool {
+        self.sessions.get(&node).is_some_and(|session| level <= session.features)
     }
 }
 

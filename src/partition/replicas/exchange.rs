@@ -29,7 +29,7 @@ use crate::base::primitives::to_usize;
 use crate::base::time::WallSeconds;
 use crate::partition::replica::io::{Acks, Stamp};
 
-/// Lowest feature level with exchanges, opaque batches, and followers that accept several responses to one fetch.
+/// Lowest feature level with exchanges and opaque batches. A follower that supports it accepts several responses to one fetch.
 pub const EXCHANGES: u16 = 5;
 
 /// Lowest feature level with fencing, tombstones, and the questions that follow [`Question::Delete`].

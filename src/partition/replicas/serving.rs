@@ -2,11 +2,12 @@
 //!
 //! A follower that is far behind gets further pieces without waiting for its next fetch. The leader predicts that fetch from the
 //! end of the previous piece. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
+//! So does a follower of a release before feature level 5.
 
 use std::collections::BTreeMap;
 
 use super::Replicas;
-use super::exchange::FENCING;
+use super::exchange::{EXCHANGES, FENCING};
 use super::hosted::{Parked, Reader};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
@@ -69,7 +70,8 @@ impl Replicas {
         let mut flight = WindowProgress::Ended;
         match fetched.answer {
             Answer::Matches { .. } => {
-                flight = self.windows.note_fetch(now, from, id, fetch, self.cluster.is_none());
+                let is_strict = !hosted.replica.view().supports(from, EXCHANGES);
+                flight = self.windows.note_fetch(now, from, id, fetch, is_strict);
                 if flight == WindowProgress::Ended {
                     hosted.park(from, fetch);
                 }
@@ -185,7 +187,7 @@ impl Replicas {
         hosted.parked.remove(&node);
         let last = records.last().filter(|_| records[0].first == fetch.at)?;
         self.windows.note_sent(node, id, fetch, last.end(), length(&records));
-        if self.cluster.is_some() && last.end() < hosted.replica.log().end {
+        if hosted.replica.view().supports(node, EXCHANGES) && last.end() < hosted.replica.log().end {
             hosted
                 .parked
                 .insert(node, Parked::new(Fetch { at: last.end(), last_epoch: Some(last.epoch), ..fetch }));

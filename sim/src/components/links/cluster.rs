@@ -12,7 +12,7 @@ use rivven_cluster::driver::Clock;
 use rivven_cluster::id::{NodeId, PeerName, Term};
 use rivven_cluster::node::{Caller, Config, Partitioning};
 use rivven_cluster::partition::log::Room;
-use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, TopicSpec};
+use rivven_cluster::partition::metadata::{Command, Election, FEATURE_LEVEL, Metadata, TopicSpec};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
 use rivven_cluster::rng::Seed;
@@ -181,6 +181,26 @@ impl Cluster {
         let assignments = hosts.into_iter().map(|hosts| hosts.into_iter().map(id).collect()).collect();
         let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         created.expect("the cluster answers").answer.expect("the topic is valid");
+    }
+
+    /// Makes a node the leader of the first partition without one, although it lacks records.
+    pub(super) async fn elect_uncleanly(&self, host: u8) {
+        let partitions = manager(self.near_client()).await;
+        let election = |metadata: &Metadata| {
+            let partition = metadata.leaderless().next()?;
+            let (epoch, election) = (metadata.partition(partition)?.epoch, Election::Unclean(id(host)));
+            Some(Command::ElectLeader { partition, epoch, election })
+        };
+        let operator = self.nodes[&host].operator_client().await.expect("a node has an operator");
+        loop {
+            // The node may not be active yet.
+            if let Some(command) = partitions.with_metadata(election)
+                && operator.propose_metadata(command).await.is_ok_and(|it| it.answer.is_ok())
+            {
+                return;
+            }
+            sleep(TICK * 20).await;
+        }
     }
 
     pub(super) fn near_client(&self) -> Client {

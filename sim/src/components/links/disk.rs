@@ -1,12 +1,12 @@
 //! A disk in memory that never fails, and takes the same time for each operation.
 
 use core::time::Duration;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::driver::{Completion, Disk};
-use rivven_cluster::id::ReadId;
+use rivven_cluster::id::{PartitionId, ReadId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::primitives::lock;
@@ -33,13 +33,18 @@ impl Medium {
 
     /// Returns the number of records in all logs.
     pub(super) fn records(&self) -> u64 {
-        lock(&self.0).1.iter().map(|(_, log)| log.end().value()).sum()
+        self.lengths().values().sum()
     }
 
     /// Returns the partitions that have records.
     pub(super) fn begun(&self) -> Vec<u32> {
+        self.lengths().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
+    }
+
+    fn lengths(&self) -> BTreeMap<PartitionId, u64> {
         let (_, logs) = &*lock(&self.0);
-        logs.iter().filter(|(_, log)| log.end().value() > 0).map(|(id, _)| id.number).collect()
+        let of_records = logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
+        of_records.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
     }
 }
 

@@ -9,15 +9,17 @@
 //! Nodes 1 and 2 lead the partitions. The client produces or consumes, or node 3 catches up. Raft and the client's other requests
 //! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB and a queue of
 //! 50 ms. Later seeds also draw the round trip, the size of the records, a queue of 10 ms to 5 s, and a [`Neighbor`] in the client.
+//! Before some catch-ups, node 3 has led, has deleted its records, and has been replaced in an unclean election.
 //!
 //! | Invariant | Limit |
 //! |---|---|
 //! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% behind a queue of 20 ms or less |
+//! | A node that catches up gets all records of its leaders. | |
 //! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
-//! | A record of a quiet topic is written, and then read. | each within 500 ms, 3 round trips and the time of 1.25 MB |
+//! | A record of a quiet topic is written, and then read. | each within 350 ms, 3 round trips and the time of 1.5 MiB |
 //! | Partitions that accept no records cost next to nothing. | within the limits above |
 //! | The records that a stalled member of a group receives. | less than the manager's budget |
 
@@ -52,6 +54,8 @@ use crate::kit::runtime::panics::caught;
 pub const CORNERS: u64 = 36;
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
+/// Number of records that a node has written and deleted before an unclean election.
+const DIVERGED_RECORDS: u64 = 20;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -72,6 +76,8 @@ pub struct Case {
     record_bytes: u64,
     queue: Duration,
     neighbor: Option<Neighbor>,
+    /// Whether the node that catches up has had other records at the same offsets.
+    has_diverged: bool,
 }
 
 /// What a transfer has achieved.
@@ -103,6 +109,7 @@ impl Case {
             record_bytes: 1000,
             queue: Duration::from_millis(50),
             neighbor: None,
+            has_diverged: false,
         };
         let mut random = Seed::new(seed).stream("link", 0);
         let (round_trip, record_bytes) =
@@ -115,7 +122,10 @@ impl Case {
             (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
-        if seed <= CORNERS { corner } else { Case { round_trip, record_bytes, queue, neighbor, ..corner } }
+        let has_diverged =
+            corner.transfer == Transfer::CatchUp && corner.partitions == 1 && random.chance(2, 3);
+        let drawn = Case { round_trip, record_bytes, queue, neighbor, has_diverged, ..corner };
+        if seed <= CORNERS { corner } else { drawn }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
@@ -147,11 +157,15 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor } = self;
+        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor, has_diverged } =
+            self;
         write!(
             f,
             "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue:?}, records of {record_bytes} bytes"
         )?;
+        if *has_diverged {
+            f.write_str(", after an unclean election")?;
+        }
         neighbor.map_or(Ok(()), |neighbor| write!(f, ", neighbor {neighbor:?}"))
     }
 }
@@ -200,7 +214,9 @@ async fn run(case: Case, seed: Seed) -> Measured {
     let mut cluster =
         Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue), overloaded, seed).await;
     cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
-    if case.transfer == Transfer::CatchUp {
+    if case.has_diverged {
+        diverge(&mut cluster).await;
+    } else if case.transfer == Transfer::CatchUp {
         cluster.stop(FAR_NODE).await;
     }
     if let Some(neighbor) = case.neighbor {
@@ -245,6 +261,22 @@ async fn run(case: Case, seed: Seed) -> Measured {
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     let used = saturating_u64(case.time_of(missing).as_micros() * 100 / took.as_micros());
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
+}
+
+/// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
+async fn diverge(cluster: &mut Cluster) {
+    cluster.stop(1).await;
+    let partitions = manager(cluster.far_client()).await;
+    let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
+    for _ in 0..DIVERGED_RECORDS {
+        producer.send(Record::default()).await.expect("the far node takes a record");
+    }
+    let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Earliest);
+    let end = consumer.offsets().await.expect("the far node leads").high_watermark;
+    consumer.delete_before(end).await.expect("the records are deleted");
+    cluster.stop(FAR_NODE).await;
+    cluster.start_node(1).await;
+    cluster.elect_uncleanly(1).await;
 }
 
 async fn keep_writing(client: &Client, slowest: &mut Duration) {

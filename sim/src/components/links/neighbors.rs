@@ -104,8 +104,8 @@ fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)
 async fn exchange_single_records(partitions: Arc<PartitionManager>, case: Case) {
     let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
     let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Offset(Default::default()));
-    // A record may wait for the window, and for a few whole batches.
-    let limit = Duration::from_millis(500) + case.time_of(1_250_000) + case.round_trip * 3;
+    // A record may wait for the smallest window and two batches, on a connection that shares the link with another one.
+    let limit = Duration::from_millis(350) + case.time_of(2 * 3 * 256 * 1024) + case.round_trip * 3;
     loop {
         sleep(Duration::from_millis(300)).await;
         let began = Instant::now();
