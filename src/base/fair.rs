@@ -2,23 +2,31 @@
 //!
 //! This is fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). Each item starts and ends at a *virtual time*, which counts the
 //! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
-//! waits (Goyal, Vin and Cheng, 1996). So a small item of a quiet flow overtakes the backlog of all others, and the items of one flow
-//! keep their order.
+//! waits (Goyal, Vin and Cheng, 1996). The items of one flow keep their order.
+//!
+//! A flow that has used less than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
+//! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
 
+use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::primitives::to_u64;
 
-/// The place of an item in its queue: the virtual time at which it ends, and a serial number.
+/// Bytes by which a quiet flow may be ahead of its share.
+const QUIET_BYTES: u64 = 64 * 1024;
+/// Factor by which the item of a quiet flow leaves earlier. The smallest of them still leave first.
+const QUIET_FACTOR: u64 = 1024;
+
+/// The place of an item in its queue: the virtual time at which it leaves, and a serial number.
 pub(crate) type Turn = (u64, u64);
 
 /// Items of type `T` that wait, each of a flow of type `F`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
-    /// The items with their flows and starts.
-    items: BTreeMap<Turn, (F, u64, T)>,
+    /// The items with their flows, starts and ends.
+    items: BTreeMap<Turn, (F, Range<u64>, T)>,
     starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     waiting: BTreeMap<F, usize>,
@@ -44,11 +52,14 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Queues an item of this many bytes.
     pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
         self.serial += 1;
-        let turn = (self.extend(flow, to_u64(bytes)), self.serial);
-        let start = turn.0 - to_u64(bytes);
+        let end = self.extend(flow, to_u64(bytes));
+        let start = end - to_u64(bytes);
+        let is_quiet = start - self.time < QUIET_BYTES && !self.waiting.contains_key(&flow);
+        let leaves = if is_quiet { self.time + (end - self.time) / QUIET_FACTOR } else { end };
+        let turn = (leaves, self.serial);
         *self.waiting.entry(flow).or_default() += 1;
         self.starts.insert((start, self.serial));
-        self.items.insert(turn, (flow, start, item));
+        self.items.insert(turn, (flow, start..end, item));
         turn
     }
 
@@ -59,9 +70,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes the next item, if it satisfies a condition.
     pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        let (&turn, _) = self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
+        let (&turn, &(_, Range { end, .. }, _)) =
+            self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
         let (_, item) = self.take(turn)?;
-        self.time = self.time.max(self.starts.first().map_or(turn.0, |(start, _)| turn.0.min(*start)));
+        self.time = self.time.max(self.starts.first().map_or(end, |(start, _)| end.min(*start)));
         // Each item adds at most one flow, so forgetting two keeps up.
         for _ in 0..2 {
             if let Some((end, flow)) = self.by_end.first().copied().filter(|(end, _)| *end <= self.time) {
@@ -90,8 +102,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     fn take(&mut self, turn: Turn) -> Option<(F, T)> {
-        let (flow, start, item) = self.items.remove(&turn)?;
-        self.starts.remove(&(start, turn.1));
+        let (flow, span, item) = self.items.remove(&turn)?;
+        self.starts.remove(&(span.start, turn.1));
         if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
             self.waiting.insert(flow, count - 1);
         }
@@ -136,6 +148,21 @@ mod tests {
             queue.push(99, 100, 99);
             assert_eq!(queue.pop(), Some(99));
         }
+    }
+
+    #[test]
+    fn large_item_of_a_quiet_flow_overtakes_a_backlog_but_its_next_one_waits() {
+        let mut queue = FairQueue::default();
+        for flow in (0..64).cycle().take(64 * 8) {
+            queue.push(flow, 256_000, flow);
+        }
+        let mut overtaken_by = |first: usize| {
+            (0..first).for_each(|_| _ = queue.pop());
+            queue.push(99, 1_000_000, 99);
+            core::iter::from_fn(|| queue.pop()).take_while(|flow| *flow != 99).count()
+        };
+        assert_eq!(overtaken_by(70), 0);
+        assert!(overtaken_by(0) > 64 * 4);
     }
 
     #[test]

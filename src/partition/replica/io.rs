@@ -66,7 +66,7 @@ pub struct Fetch {
 
 impl Fetch {
     /// The offset of a fetch that asks only for the start of the leader's log.
-    pub(super) const BEYOND: Offset = Offset::new(u64::MAX);
+    pub(crate) const BEYOND: Offset = Offset::new(u64::MAX);
 }
 
 /// A leader's response to a fetch.

@@ -39,7 +39,8 @@ impl Replica {
         let proposal = leader.proposal.as_ref().map(|(_, again)| *again);
         let patience = self.settings.lag_max;
         let lagging = self.others_in_sync().filter(|_| proposal.is_none());
-        let lags = lagging.filter_map(|node| Some(leader.lags_since(node, &self.log)? + patience)).min();
+        let lags =
+            lagging.filter_map(|node| Some(leader.lags_since(node, self.log.offsets())? + patience)).min();
         let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
         [proposal, lags, gives_up].into_iter().flatten().min()
     }
@@ -94,7 +95,7 @@ impl Replica {
         };
         self.stats.led += 1;
         self.epochs.begin(epoch, self.log.end);
-        self.role = Role::Leader(Leader::new(epoch, &self.log, now, waiting));
+        self.role = Role::Leader(Leader::new(epoch, self.log.offsets(), now, waiting));
     }
 
     /// Appends a producer's records to the log.
@@ -354,7 +355,9 @@ impl Replica {
     fn propose_isr_shrink(&mut self, now: Instant) {
         let Role::Leader(leader) = &self.role else { return };
         let is_long = |since: Instant| since + self.settings.lag_max <= now;
-        let lags = |node: NodeId| node != self.own && leader.lags_since(node, &self.log).is_some_and(is_long);
+        let lags = |node: NodeId| {
+            node != self.own && leader.lags_since(node, self.log.offsets()).is_some_and(is_long)
+        };
         let in_sync = &self.view.partition.in_sync;
         let left: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
         if left.len() < in_sync.len() {

@@ -1,10 +1,10 @@
 //! The state that a partition leader keeps for its followers and pending writes.
 
+use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::Extent;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
 use crate::base::time::Instant;
 use crate::partition::metadata::Alteration;
@@ -84,7 +84,7 @@ pub(super) struct PendingWrite {
 impl Leader {
     pub(super) fn new(
         epoch: LeaderEpoch,
-        log: &Extent,
+        log: Range<Offset>,
         since: Instant,
         waiting: VecDeque<PendingWrite>,
     ) -> Leader {
@@ -108,7 +108,7 @@ impl Leader {
     /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
     ///
     /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
-    pub(super) fn lags_since(&self, node: NodeId, log: &Extent) -> Option<Instant> {
+    pub(super) fn lags_since(&self, node: NodeId, log: Range<Offset>) -> Option<Instant> {
         let Some(progress) = self.followers.get(&node) else { return Some(self.since) };
         let since = |(reported, own): (Reported, Offset)| {
             (reported.offset < own).then(|| reported.caught_up.map_or(self.since, |at| at.max(self.since)))

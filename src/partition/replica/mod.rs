@@ -68,6 +68,7 @@ mod leadership;
 pub mod producers;
 
 use core::hash::{Hash, Hasher};
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -178,6 +179,10 @@ pub struct Extent {
 }
 
 impl Extent {
+    fn offsets(&self) -> Range<Offset> {
+        self.start..self.end
+    }
+
     /// Returns whether the disk has exactly this log.
     fn is_durable(&self) -> bool {
         (self.durable_start, self.durable) == (self.start, self.end) && !self.is_restarted

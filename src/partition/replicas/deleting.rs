@@ -15,7 +15,7 @@ use crate::base::effort;
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::time::Instant;
 use crate::partition::log::What;
-use crate::partition::replica::io::Stamp;
+use crate::partition::replica::io::{OffsetError, Stamp};
 use crate::partition::replica::producers::Written;
 
 /// Time after which a deletion that is not committed fails, so that the client retries it.
@@ -32,8 +32,11 @@ impl Replicas {
     ) -> Result<(), PartitionRequestError> {
         let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let record = &replica.view().partition;
-        let end =
-            replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
+        let end = match replica.latest() {
+            // A new leader knows that these records are committed, although it does not know the end.
+            Err(OffsetError::NotAvailable) if offset <= replica.high_watermark() => replica.high_watermark(),
+            latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
+        };
         let start = replica.log().start;
         let wants = if offset <= start || offset == end {
             WaitCondition::Deletion(offset.max(start))

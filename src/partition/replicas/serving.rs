@@ -94,7 +94,9 @@ impl Replicas {
     /// Returns the answer for a follower that has to begin at the start of this log, and needs its tombstones.
     fn restart_for(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
-        let is_needed = self.level >= FENCING && fetched.fetch.knows.1 != start;
+        // A follower that only asks for the start keeps its own tombstones if that has not changed.
+        let keeps_own = (fetched.fetch.at, fetched.fetch.knows.1) == (Fetch::BEYOND, start);
+        let is_needed = self.level >= FENCING && !keeps_own;
         let deleted =
             self.hosted.get(&partition).filter(|_| is_needed)?.producers.within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));

@@ -2,10 +2,10 @@
 //!
 //! Each consumer or group member has a *share*, for all of its partitions. A share can grow only while it is smaller than the
 //! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves room for
-//! the others. One read of each share is always admitted, and nothing can stop it altogether.
+//! the others. One read of each share at a time may *overdraw* it, so nothing can stop a share, or the read that has waited longest.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
@@ -32,9 +32,9 @@ struct Share {
     budget: Budget,
     /// Size of a read, in bytes.
     read_bytes: u32,
-    /// Bytes of all reservations, and of those that do not read ahead.
+    /// Bytes of all reservations.
     held: AtomicUsize,
-    demanded: AtomicUsize,
+    is_overdrawn: AtomicBool,
     /// Memory of the largest recent read.
     recent: AtomicUsize,
     /// The queue of the reads that wait for room.
@@ -46,15 +46,15 @@ struct Share {
 pub struct Reservation {
     share: Arc<Share>,
     bytes: usize,
-    reads_ahead: bool,
+    overdraws: bool,
 }
 
 impl Budget {
     pub(super) fn share(&self, partitions: u32) -> MemoryShare {
         let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES[0], READ_BYTES[1]);
-        let (held, demanded, turn, has_shrunk) = Default::default();
+        let (held, is_overdrawn, turn, has_shrunk) = Default::default();
         let (budget, recent) = (self.clone(), AtomicUsize::new(to_usize(READ_BYTES[1])));
-        MemoryShare(Arc::new(Share { budget, read_bytes, held, demanded, recent, turn, has_shrunk }))
+        MemoryShare(Arc::new(Share { budget, read_bytes, held, is_overdrawn, recent, turn, has_shrunk }))
     }
 }
 
@@ -73,16 +73,16 @@ impl MemoryShare {
         self.0.recent.store(bytes.max(self.0.recent.load(Relaxed) / 8 * 7), Relaxed);
     }
 
-    fn nothing(&self, reads_ahead: bool) -> Reservation {
-        Reservation { share: Arc::clone(&self.0), bytes: 0, reads_ahead }
+    fn nothing(&self) -> Reservation {
+        Reservation { share: Arc::clone(&self.0), bytes: 0, overdraws: false }
     }
 
     /// Waits for room, behind the other reads of this share.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
-        let mut reservation = self.nothing(false);
+        let mut reservation = self.nothing();
         if bytes > 0 {
             let _turn = self.0.turn.lock().await;
-            while !reservation.resize_within(bytes, 1) {
+            while !reservation.resize_within(bytes, 1, true) {
                 self.0.has_shrunk.notified().await;
             }
         }
@@ -91,8 +91,8 @@ impl MemoryShare {
 
     /// Reserves room for reading ahead, if there is any that no other read waits for.
     pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
-        let (_turn, mut reservation) = (self.0.turn.try_lock().ok()?, self.nothing(true));
-        reservation.resize_within(bytes, 1).then_some(reservation)
+        let (_turn, mut reservation) = (self.0.turn.try_lock().ok()?, self.nothing());
+        reservation.resize_within(bytes, 1, false).then_some(reservation)
     }
 }
 
@@ -103,25 +103,26 @@ impl Reservation {
 
     /// Makes it as large as the records that have arrived. Returns `false` if there is no room for them.
     pub(super) fn resize(&mut self, bytes: usize) -> bool {
-        self.resize_within(bytes, ARRIVED_FACTOR)
+        let is_next = self.share.turn.try_lock().is_ok();
+        self.resize_within(bytes, ARRIVED_FACTOR, is_next)
     }
 
     /// Changes its size, unless the share would grow beyond `factor` times the rest of the budget.
-    fn resize_within(&mut self, bytes: usize, factor: usize) -> bool {
+    fn resize_within(&mut self, bytes: usize, factor: usize, may_overdraw: bool) -> bool {
         let (share, mut used) = (&self.share, lock(&self.share.budget.0));
         let [all, held] = [*used, share.held.load(Relaxed)].map(|sum| sum - self.bytes + bytes);
-        let is_only_read = !self.reads_ahead && share.demanded.load(Relaxed) == self.bytes;
-        if bytes > self.bytes
-            && !is_only_read
-            && held > factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(all)
-        {
-            return false;
+        let fits = bytes <= self.bytes || held <= factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(all);
+        if !fits && !self.overdraws {
+            if !may_overdraw || share.is_overdrawn.swap(true, Relaxed) {
+                return false;
+            }
+            self.overdraws = true;
+        }
+        if bytes == 0 && core::mem::take(&mut self.overdraws) {
+            share.is_overdrawn.store(false, Relaxed);
         }
         *used = all;
         share.held.store(held, Relaxed);
-        if !self.reads_ahead {
-            share.demanded.store(share.demanded.load(Relaxed) - self.bytes + bytes, Relaxed);
-        }
         if core::mem::replace(&mut self.bytes, bytes) > bytes {
             share.has_shrunk.notify_one();
         }
@@ -159,9 +160,24 @@ mod tests {
         for _ in 0..7 {
             held.push(fill(&budget.share(1)).await);
         }
-        assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [16, 8, 4, 2, 1, 1, 1]);
+        assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [17, 8, 4, 2, 1, 1, 1]);
         assert!(budget.share(1).reserve_ahead(1).is_none() && !held[0][0].resize(2 * MIB));
         held.clear();
         assert_eq!(*lock(&budget.0), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_read_is_admitted_although_small_ones_keep_arriving() {
+        let budget = Budget::default();
+        let (share, mut paused) = (budget.share(2), budget.share(1).reserve(1).await);
+        assert!(paused.resize(BYTES - MIB));
+        let mut trickling = share.reserve(0).await;
+        assert!(trickling.resize(100));
+        let first = timeout(Duration::from_secs(1), share.reserve(MIB)).await.expect("it may overdraw");
+        let mut second = core::pin::pin!(share.reserve(MIB));
+        assert!(timeout(Duration::from_secs(1), &mut second).await.is_err());
+        drop(first);
+        assert!(!trickling.resize(MIB), "the turn belongs to the read that waits");
+        assert!(timeout(Duration::from_secs(1), second).await.is_ok());
     }
 }

@@ -79,6 +79,12 @@ impl Exchanges {
         Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).0)
     }
 
+    /// Returns the time at which a node has last sent records, or a part of them, for any partition.
+    pub(super) fn progressed(&self, address: &PeerName) -> Option<Instant> {
+        let whole = lock(&self.link(Direction::Read, address).state).progressed;
+        whole.max(self.client.continued(address, Traffic::Exchanges(Direction::Read)))
+    }
+
     /// Sends a question to a node once, in an exchange or alone.
     pub(super) fn send(
         &self,
@@ -137,11 +143,6 @@ impl Link {
         (state.channel.limit(), state.channel.has_room())
     }
 
-    /// Returns the time at which the node has last sent records, for any partition.
-    pub(super) fn progressed(&self) -> Option<Instant> {
-        lock(&self.state).progressed
-    }
-
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
         let (mut calls, mut dial) = (JoinSet::new(), None::<Compiled<'_, Result<(), Failure>>>);
         loop {
@@ -196,11 +197,6 @@ impl Link {
 }
 
 impl Ticket {
-    /// Returns the time at which the node has last sent records, for any partition.
-    pub(super) fn progressed(&self) -> Option<Instant> {
-        self.link.progressed()
-    }
-
     /// Drops all but the last `kept` records of a batch, unless it was sent. Returns whether it was not.
     pub(super) fn keep_last(&self, kept: usize) -> bool {
         let Some(RequestPath::Tagged(tag)) = self.way else { return false };

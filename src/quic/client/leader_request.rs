@@ -318,7 +318,10 @@ impl LeaderRequest {
             return Ok(());
         }
         self.checks_at = Instant::now() + CHECK_INTERVAL;
-        if let Some((patience, progressed)) = patience.zip(ticket.progressed()) {
+        let progressed = |route: &Route| target.partitions.exchanges().progressed(&route.address);
+        if let Some(patience) = patience
+            && let Some(progressed) = self.route.as_ref().and_then(progressed)
+        {
             self.call.extend(client.now() + patience - progressed.elapsed());
         }
         let why = match (target.route().ok() == self.route, self.call.deadline() <= client.now()) {
@@ -329,7 +332,9 @@ impl LeaderRequest {
         if let (Some(route), Some(_), true) = (&self.route, patience, self.call.deadline() <= client.now()) {
             return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
         }
-        let outcome = withdrawn(ticket, why);
+        // A deletion waits at the leader for the replicas that are missing.
+        let shortage = target.shortage().filter(|_| matches!(self.question, Question::Delete(_)));
+        let outcome = withdrawn(ticket, &shortage.map_or(why.to_owned(), |shortage| shortage.to_string()));
         self.answered(target, outcome);
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use quinn::Connection;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use crate::base::primitives::lock;
 use crate::client::Failure;
@@ -48,6 +49,8 @@ struct Shared {
     turn: tokio::sync::Mutex<()>,
     /// Wakes the first of them.
     has_room: Notify,
+    /// Time at which more of a long answer has last arrived.
+    continued: Arc<Mutex<Option<Instant>>>,
 }
 
 /// Requests that wait for their answers.
@@ -92,8 +95,10 @@ impl RequestStream {
         let _ = stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
         tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, turns.clone(), None)));
-        let reader = Reader(Arc::clone(&shared));
-        tokio::spawn(reader.deliver(FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX)));
+        let replies = FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX);
+        tokio::spawn(
+            Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.continued))),
+        );
         Ok(RequestStream(Arc::new(Owner { connection, turns, shared, _held: held })))
     }
 
@@ -105,6 +110,11 @@ impl RequestStream {
     /// Returns the number of requests that wait for an answer.
     pub(in crate::quic) fn waiting(&self) -> usize {
         lock(&self.0.shared.pending).answers.len()
+    }
+
+    /// Returns the time at which more of a long answer has last arrived.
+    pub(super) fn continued(&self) -> Option<Instant> {
+        *lock(&self.0.shared.continued)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {

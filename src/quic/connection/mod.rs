@@ -14,6 +14,7 @@ mod udp;
 mod writer;
 
 use core::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
 use quinn::{Connection, ConnectionError, RecvStream, VarInt};
@@ -25,6 +26,7 @@ use self::reason::Reason;
 pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
 use crate::base::id::ClusterName;
+use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
 
 /// Maximum number of bytes that are read or written at once. A timeout applies to each such piece of a frame.
@@ -196,12 +198,19 @@ pub(super) struct FrameReader {
     reservation: Option<Reservation>,
     /// Size of the last frame in bytes.
     last: usize,
+    /// Where to note the time at which a frame that had begun has last continued.
+    continued: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
 impl FrameReader {
     pub(super) fn new(stream: RecvStream, patience: Duration, longest: usize) -> FrameReader {
         let (buffer, due, reservation, last) = (BytesMut::new(), None, None, 0);
-        FrameReader { stream, buffer, longest, patience, due, reservation, last }
+        FrameReader { stream, buffer, longest, patience, due, reservation, last, continued: None }
+    }
+
+    /// Notes in `continued` when more of a long frame has arrived.
+    pub(super) fn with_progress(self, continued: Arc<Mutex<Option<Instant>>>) -> FrameReader {
+        FrameReader { continued: Some(continued), ..self }
     }
 
     /// Counts the memory of long frames in `reservation`, and waits for room before it reads them.
@@ -275,6 +284,9 @@ impl FrameReader {
         let Ok(Some(chunk)) = read else { return Ok(false) };
         if (self.buffer.len() % PIECE_BYTES) + chunk.bytes.len() >= PIECE_BYTES {
             self.due = None;
+        }
+        if let Some(continued) = self.continued.as_ref().filter(|_| !self.buffer.is_empty()) {
+            *lock(continued) = Some(Instant::now());
         }
         self.buffer.extend_from_slice(&chunk.bytes);
         Ok(true)

@@ -99,7 +99,10 @@ fn write_logs(
         Ok(writer.change(Change { partition, what: What::Append(batch) })?)
     };
     storage.read_all(logs, &mut |partition, batch| {
-        written = write(partition, batch);
+        // A store may also visit its tombstone logs.
+        if logs.get(partition).is_some() {
+            written = write(partition, batch);
+        }
         written.is_ok()
     })?;
     written?;

@@ -90,10 +90,13 @@ async fn group_that_stops_at_a_deletion_reads_on_only_after_a_reset() {
 
     let mut options = GroupOptions::default();
     options.stops_at_deletion = true;
-    let mut member =
-        GroupConsumer::join_with(partitions.clone(), "workers", TOPIC, options).await.expect("it joins");
+    let join =
+        async |group| GroupConsumer::join_with(partitions.clone(), group, TOPIC, options.clone()).await;
+    let mut member = join("workers").await.expect("it joins");
     let gap = PartitionRequestError::OutOfRange { start: Offset::new(3), end: Offset::new(RECORDS) };
-    assert_eq!(member.next().await, Err(GroupFailure::Partition { number: 0, failure: gap.into() }));
+    let stopped = Err(GroupFailure::Partition { number: 0, failure: gap.into() });
+    assert_eq!(member.next().await, stopped);
+    assert_eq!(join("without-a-position").await.expect("it joins").next().await, stopped);
     reset(StartAt::Earliest).await;
     let records = loop {
         // The member may repeat the failure until it has noticed the reset.

@@ -134,6 +134,24 @@ fn restored_node_is_the_only_member_and_has_all_data() {
 }
 
 #[test]
+fn backup_leaves_out_tombstones() {
+    let folder = tempfile::tempdir().unwrap();
+    fill(folder.path());
+    let (_, before) = backed_up(folder.path());
+    {
+        let (mut storage, number) = (open(folder.path()), partition().number | 1 << 31);
+        storage.recover().unwrap();
+        let tombstone =
+            Change { partition: PartitionId { number, ..partition() }, what: What::Append(batch(0, 5)) };
+        assert_eq!(tombstone.partition.tombstones_of(), Some(partition()));
+        storage
+            .write(&WriteBatch { id: WriteId::new(1), logs: vec![tombstone], ..WriteBatch::default() })
+            .unwrap();
+    }
+    assert_eq!(backed_up(folder.path()).1, before);
+}
+
+#[test]
 fn truncated_or_corrupt_backup_is_rejected() {
     let from = tempfile::tempdir().unwrap();
     fill(from.path());

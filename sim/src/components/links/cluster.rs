@@ -184,14 +184,14 @@ impl Cluster {
     }
 
     /// Makes a node the leader of the first partition without one, although it lacks records.
-    pub(super) async fn elect_uncleanly(&self, host: u8) {
+    pub(super) async fn elect_uncleanly(&mut self, host: u8) {
         let partitions = manager(self.near_client()).await;
         let election = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let (epoch, election) = (metadata.partition(partition)?.epoch, Election::Unclean(id(host)));
             Some(Command::ElectLeader { partition, epoch, election })
         };
-        let operator = self.nodes[&host].operator_client().await.expect("a node has an operator");
+        let operator = self.open_client(host, Caller::Operator);
         loop {
             // The node may not be active yet.
             if let Some(command) = partitions.with_metadata(election)
@@ -208,9 +208,12 @@ impl Cluster {
     }
 
     pub(super) fn far_client(&mut self) -> Client {
+        self.open_client(FAR_CLIENT, Caller::Client)
+    }
+
+    fn open_client(&mut self, host: u8, caller: Caller) -> Client {
         let config = ClientConfig { addresses: vec![name(1), name(2)], timeout: Duration::from_secs(10) };
-        Client::open(&self.environment(FAR_CLIENT, None), &credentials(Caller::Client, 0), config)
-            .expect("it is valid")
+        Client::open(&self.environment(host, None), &credentials(caller, 0), config).expect("it is valid")
     }
 
     /// Returns the Raft term of a near node.

@@ -119,7 +119,9 @@ impl Case {
             (Transfer::CatchUp, _) => None,
             (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
-            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled),
+            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled(400)),
+            // One batch takes several seconds.
+            (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
         let has_diverged =
@@ -191,7 +193,7 @@ impl Component for Links {
             entropy::begin(seed);
             let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
             let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(120);
+            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
             let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
             runtime.block_on(async { timeout(limit, transfer).await })
         });

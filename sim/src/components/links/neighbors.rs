@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rivven_cluster::client::{GroupSettings, ProducerSettings, StartAt};
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::{Consumer, GroupConsumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -16,8 +17,8 @@ use super::cluster::{Cluster, FAR_NODE, manager};
 const TOPIC: &str = "neighbor";
 /// Partitions of a topic that accepts no records, and the bytes that wait for each.
 const SICK: (u32, usize) = (16, 200_000);
-/// Partitions of the backlog of a group, and the bytes in each.
-const BACKLOG: (u32, usize) = (400, 200_000);
+/// Bytes of the backlog of a group.
+const BACKLOG_BYTES: u32 = 80_000_000;
 /// The memory of a manager for records that the application has not taken, according to the manual.
 const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -29,8 +30,8 @@ pub(super) enum Neighbor {
     OutOfSync,
     /// Writes to partitions on node 2, whose disk has no room.
     Overloaded,
-    /// Joins a group with a backlog, and never asks for records.
-    Stalled,
+    /// Joins a group with a backlog in this many partitions, and never asks for records.
+    Stalled(u32),
 }
 
 impl Neighbor {
@@ -46,9 +47,10 @@ impl Neighbor {
                 sleep(Duration::from_secs(15)).await;
             }
             Neighbor::Overloaded => cluster.create(TOPIC, on(SICK.0, &[2]), 1).await,
-            Neighbor::Stalled => {
-                cluster.create(TOPIC, on(BACKLOG.0, &[1]), 1).await;
-                write_to_each(manager(cluster.near_client()).await, BACKLOG).join_all().await;
+            Neighbor::Stalled(count) => {
+                cluster.create(TOPIC, on(count, &[1]), 1).await;
+                let backlog = (count, to_usize(BACKLOG_BYTES / count));
+                write_to_each(manager(cluster.near_client()).await, backlog).join_all().await;
             }
         }
     }
@@ -68,12 +70,13 @@ impl Neighbor {
                 sleep(case.time_of(8_000_000) + case.round_trip * 20).await;
                 writers
             }
-            Neighbor::Stalled => {
+            Neighbor::Stalled(_) => {
                 let before = cluster.wire.sent(true);
                 let member =
                     GroupConsumer::join(partitions, "stalled", TOPIC, GroupSettings::default()).await;
                 let member = member.expect("the member joins");
-                sleep(case.time_of(BUDGET_BYTES) + Duration::from_secs(5) + case.round_trip * 60).await;
+                sleep(case.time_of(BUDGET_BYTES * 5 / 4) + Duration::from_secs(5) + case.round_trip * 60)
+                    .await;
                 // It holds no more than has crossed the link.
                 let received = cluster.wire.sent(true) - before;
                 assert!(

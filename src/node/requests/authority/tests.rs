@@ -28,7 +28,7 @@ use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Election, PlanPart, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
-use crate::partition::replica::io::{Acks, Stamp};
+use crate::partition::replica::io::{Acks, Fetch, Stamp};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use crate::partition::replicas::traffic::{Restart, WindowProbe};
@@ -327,6 +327,7 @@ fn every_message_against_every_node() {
     let probe = Probe { node: other, boot: call.boot, sent_micros: 1 };
     let window_probe = WindowProbe { session: NodeEpoch::default(), number: 1 };
     let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
+    let fetch = Fetch { session: NodeEpoch::default(), leader_epoch: Default::default(), at: Offset::new(0), last_epoch: None, knows: Default::default() };
     let restart = Restart { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
     let (lineage, address) = ("1.0.0".parse().unwrap(), name(77));

@@ -50,6 +50,22 @@ fn deletion_takes_effect_below_min_in_sync_but_is_acknowledged_only_above() {
 }
 
 #[test]
+fn restarted_leader_deletes_committed_records_before_it_knows_the_end() {
+    let mut world = World::with_batches();
+    world.sleep(6000);
+    world.crash(2);
+    world.crash(3);
+    let unacknowledged = Produce { acks: Acks::Leader, ..produce(&["last"], None) };
+    world.ask(1, 0, PartitionRequest::Produce(unacknowledged));
+    world.sleep(1000);
+    world.crash(1);
+    world.restart(1);
+    world.sleep(2000);
+    assert!(matches!(world.delete(4, 4), Some(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
+    assert_eq!(world.starts()[0], 4);
+}
+
+#[test]
 fn follower_that_never_syncs_a_deletion_leaves_the_isr() {
     let mut world = World::with_batches();
     world.hosts.get_mut(&id(3)).unwrap().is_up = false;
@@ -81,6 +97,22 @@ fn deleted_batch_is_recognized_after_restarts_by_a_replica_that_never_had_it_unt
     assert_eq!(world.tombstone_logs(), 3);
     world.pass(40);
     assert_eq!((world.tombstone_logs(), world.retry(1)), (0, first(8)));
+}
+
+#[test]
+fn former_leader_that_drops_an_uncommitted_record_keeps_its_tombstones() {
+    let mut world = World::with_batches();
+    assert_eq!(world.retry(1), first(6));
+    assert!(matches!(world.delete(7, 1), Some(Ok(_))));
+    world.set_followers_up(false);
+    world.produce(1, 0, &["uncommitted"]);
+    world.run();
+    world.crash(1);
+    world.set_followers_up(true);
+    world.restart(1);
+    world.sleep(5000);
+    world.elect(0, 1);
+    assert_eq!(world.retry(1), first(6));
 }
 
 #[test]

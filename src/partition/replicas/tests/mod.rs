@@ -159,6 +159,13 @@ impl World {
         self.fence(node);
     }
 
+    /// Stops or continues all nodes but the first, without a word to the controller.
+    fn set_followers_up(&mut self, is_up: bool) {
+        for host in self.hosts.values_mut().skip(1) {
+            host.is_up = is_up;
+        }
+    }
+
     fn restart(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
         let (level, cluster) = (host.replicas.level, host.replicas.cluster);

@@ -139,11 +139,13 @@ fn returning_follower_resumes_at_new_log_start() {
 fn follower_with_later_log_start_than_leader_does_not_busy_fetch() {
     let mut world = world(10);
     world.pass(300);
+    world.set_followers_up(false);
     world.keep(None, Some(100));
     world.run();
     assert_eq!(world.starts(), [10, 0, 0], "only the leader has dropped it so far");
     // The next leader is not to drop it.
     world.keep(None, None);
+    world.set_followers_up(true);
     world.elect(0, 2);
     let before = world.sent;
     world.sleep(10_000);

@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use super::fetcher::Fetcher;
 use super::{ConsumeFailure, Consumer};
 use crate::client::Consumed;
-use crate::node::protocol::request::Direction;
 use crate::partition::records;
 use crate::quic::client::budget::{MemoryShare, Reservation};
 
@@ -63,9 +62,9 @@ impl Consumer {
             if let Ok(read) = timeout(STALL, &mut read).await {
                 return read;
             }
-            let link =
-                route.as_ref().map(|route| partitions.exchanges().link(Direction::Read, &route.address));
-            if link.and_then(|link| link.progressed()).is_none_or(|at| at.elapsed() >= STALL) {
+            let progressed =
+                route.as_ref().and_then(|route| partitions.exchanges().progressed(&route.address));
+            if progressed.is_none_or(|at| at.elapsed() >= STALL) {
                 reservation.resize(0);
             }
         }

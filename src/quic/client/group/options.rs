@@ -30,7 +30,8 @@ pub struct GroupOptions {
     /// Whether it is an error that unread records of the group were deleted, by retention or by a client. Defaults to `false`.
     ///
     /// By default, the member reports an event and continues at the start of the log. With this option, it reads no more of that
-    /// partition until the group's position is [reset](crate::client::GroupPositions::store).
+    /// partition until the group's position is [reset](crate::client::GroupPositions::store), or the one that the application
+    /// [supplies](Self::with_positions). In a partition without a position, all deleted records count as unread.
     #[doc(alias = "auto_offset_reset")]
     pub stops_at_deletion: bool,
     pub(super) lookup: Option<Arc<Lookup>>,

@@ -1,5 +1,6 @@
 //! The task that reads one partition for a group member.
 
+use core::pin::pin;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -42,8 +43,10 @@ impl PartitionReader {
         loop {
             // A read that should not wait may still have to, for memory.
             let first = consumer.position().map(RecordPosition::offset);
-            let read = consumer.next_in(&self.memory, wait);
-            let read = if wait.is_zero() { self.watch_end(first, read).await } else { read.await };
+            let read = {
+                let read = pin!(consumer.next_in(&self.memory, wait));
+                if wait.is_zero() { self.watch_end(first, read).await } else { read.await }
+            };
             let (records, _reservation) = match read {
                 Ok(read) => read,
                 Err(failure) => {
@@ -78,7 +81,9 @@ impl PartitionReader {
         let watch = async {
             loop {
                 sleep(PAUSE).await;
-                if let Ok(Ok(log)) = timeout(PAUSE, self.consumer(None).offsets()).await {
+                // This future is large, and a member can have thousands of readers.
+                let offsets = Box::pin(async { self.consumer(None).offsets().await });
+                if let Ok(Ok(log)) = timeout(PAUSE, offsets).await {
                     let first = first.unwrap_or_default().max(log.start);
                     self.shared.state().lags.note_end(self.number, first, log.high_watermark);
                 }
@@ -95,6 +100,9 @@ impl PartitionReader {
         let (manager, topic) = (self.shared.positions.partitions.clone(), &self.shared.positions.topic);
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
+            None if self.shared.options.stops_at_deletion => {
+                Consumer::new(manager, topic, self.number, StartAt::Offset(Offset::default()))
+            }
             None => Consumer::new(manager, topic, self.number, StartAt::Earliest),
         }
     }

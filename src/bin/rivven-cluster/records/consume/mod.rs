@@ -94,6 +94,16 @@ enum OnDeletion {
     Stop,
 }
 
+impl OnDeletion {
+    /// Returns where to start in a partition of which no record was read.
+    fn start_of_unread(self) -> StartAt {
+        match self {
+            OnDeletion::Continue => StartAt::Earliest,
+            OnDeletion::Stop => StartAt::Offset(Offset::default()),
+        }
+    }
+}
+
 /// Records of one partition, the position after them, and the memory that they take.
 type Read = (RecordPosition, Vec<Consumed>, Reservation);
 
@@ -157,7 +167,8 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
-    let from = if file.is_empty() || options.partition.is_some() { options.from } else { StartAt::Earliest };
+    let added = options.on_deletion.start_of_unread();
+    let from = if file.is_empty() || options.partition.is_some() { options.from } else { added };
     let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
     let mut printer = Printer::start(options.form(), options.count)?;
     let mut ticks = tokio::time::interval(STORED_EVERY);
@@ -168,7 +179,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
                 file.write()?;
                 if options.follow && options.partition.is_none() {
                     numbers = numbers.end..partitions.partitions(topic).unwrap_or(0).max(numbers.end);
-                    readers.extend(numbers.clone().map(|number| reader(number, StartAt::Earliest, &file)));
+                    readers.extend(numbers.clone().map(|number| reader(number, added, &file)));
                 }
             }
             Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
