@@ -4,7 +4,7 @@
 //! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
 //! waits (Goyal, Vin and Cheng, 1996). The items of one flow keep their order.
 //!
-//! A flow that has used less than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
+//! A flow that has used no more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
 //! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
 
 use core::ops::Range;
@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::primitives::to_u64;
 
-/// Bytes by which a quiet flow may be ahead of its share.
-const QUIET_BYTES: u64 = 64 * 1024;
-/// Factor by which the item of a quiet flow leaves earlier. The smallest of them still leave first.
+/// Bytes of a quiet flow's item that delay it in full. Small items of all flows thus leave before it.
+const QUIET_BYTES: u64 = 16 * 1024;
+/// Factor by which its other bytes delay it less.
 const QUIET_FACTOR: u64 = 1024;
 
 /// The place of an item in its queue: the virtual time at which it leaves, and a serial number.
@@ -54,8 +54,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.serial += 1;
         let end = self.extend(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
-        let is_quiet = start - self.time < QUIET_BYTES && !self.waiting.contains_key(&flow);
-        let leaves = if is_quiet { self.time + (end - self.time) / QUIET_FACTOR } else { end };
+        let is_quiet = start <= self.time && !self.waiting.contains_key(&flow);
+        let leaves = if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
         let turn = (leaves, self.serial);
         *self.waiting.entry(flow).or_default() += 1;
         self.starts.insert((start, self.serial));
@@ -147,6 +147,22 @@ mod tests {
             }
             queue.push(99, 100, 99);
             assert_eq!(queue.pop(), Some(99));
+        }
+    }
+
+    #[test]
+    fn small_item_overtakes_flows_that_have_one_item_at_a_time() {
+        for bytes in [16_000, 60_000, 256_000] {
+            let mut queue = FairQueue::default();
+            for flow in 0..64 {
+                queue.push(flow, bytes, flow);
+            }
+            for _ in 0..1000 {
+                let busy = queue.pop().unwrap();
+                queue.push(busy, bytes, busy);
+                queue.push(99, 100, 99);
+                assert_eq!(queue.pop(), Some(99));
+            }
         }
     }
 

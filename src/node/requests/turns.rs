@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::codec;
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
 
@@ -24,7 +25,7 @@ const WAITING_MAX: usize = 64;
 /// The proposals that were rejected for lack of room.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Turns {
-    /// Times of the first and the last rejection, by the hash of the proposal.
+    /// Times of the first and the last rejection, by the [number](identify) of the proposal.
     waiting: BTreeMap<u64, (Instant, Instant)>,
 }
 
@@ -53,7 +54,8 @@ impl Turns {
 fn identify(proposal: &Proposal) -> u64 {
     match proposal {
         Proposal::Once { ticket, .. } => xxh3_64(&codec::encode(&(ticket.session, ticket.number))),
-        Proposal::Command(command) => xxh3_64(command),
+        // A flight recording keeps only the length of a command. Those without a session share their turns.
+        Proposal::Command(command) => to_u64(command.len()),
         Proposal::Open { lifetime } => xxh3_64(&codec::encode(lifetime)),
         Proposal::Metadata(command) => xxh3_64(&codec::encode(command)),
     }
@@ -77,6 +79,6 @@ mod tests {
             admit(turns, 320, 2, "new") && !admit(turns, 330, 1, "new") && !admit(turns, 340, 1, "second")
         );
         assert!(admit(turns, 350, 1, "first"));
-        assert!(!admit(turns, 830, 1, "other") && admit(turns, 840, 1, "other"));
+        assert!(!admit(turns, 830, 1, "new") && admit(turns, 840, 1, "new"));
     }
 }

@@ -319,7 +319,9 @@ impl LeaderRequest {
         }
         self.checks_at = Instant::now() + CHECK_INTERVAL;
         let progressed = |route: &Route| target.partitions.exchanges().progressed(&route.address);
-        if let Some(patience) = patience
+        // A deletion does not wait behind other records, but for its replicas.
+        let is_deletion = matches!(self.question, Question::Delete(_));
+        if let Some(patience) = patience.filter(|_| !is_deletion)
             && let Some(progressed) = self.route.as_ref().and_then(progressed)
         {
             self.call.extend(client.now() + patience - progressed.elapsed());
@@ -330,11 +332,10 @@ impl LeaderRequest {
             (false, _) => LEADER_CHANGED,
         };
         if let (Some(route), Some(_), true) = (&self.route, patience, self.call.deadline() <= client.now()) {
+            let why = target.shortage().filter(|_| is_deletion).map_or(why.to_owned(), |it| it.to_string());
             return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
         }
-        // A deletion waits at the leader for the replicas that are missing.
-        let shortage = target.shortage().filter(|_| matches!(self.question, Question::Delete(_)));
-        let outcome = withdrawn(ticket, &shortage.map_or(why.to_owned(), |shortage| shortage.to_string()));
+        let outcome = withdrawn(ticket, why);
         self.answered(target, outcome);
         Ok(())
     }

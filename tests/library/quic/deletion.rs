@@ -1,5 +1,6 @@
 //! A consumer deletes records only from the log to which its position refers, and a group can stop at records that are gone.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use rivven_cluster::client::{GroupConsumer, GroupFailure, GroupOptions, GroupPositions, RecordPosition};
@@ -7,7 +8,8 @@ use rivven_cluster::id::Offset;
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::partition::replicas::io::PartitionRequestError;
 use rivven_cluster::quic::{
-    ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings, StartAt,
+    ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings,
+    RouteBy, StartAt,
 };
 
 use crate::quic::records::cluster;
@@ -106,5 +108,40 @@ async fn group_that_stops_at_a_deletion_reads_on_only_after_a_reset() {
     };
     assert_eq!(records[0].offset, Offset::new(3));
     drop(member);
+    nodes.shutdown().await.expect("they stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_without_enough_replicas_times_out_beside_other_reads() {
+    let (mut nodes, partitions) = cluster().await;
+    let topics = [NewTopic { min_in_sync: Some(3), ..NewTopic::new(TOPIC, 1) }, NewTopic::new("other", 3)];
+    for topic in topics {
+        partitions.create_topic(topic).await.expect("it is created");
+    }
+    let leader =
+        |topic, number| partitions.route(topic, RouteBy::Partition(number)).expect("it is led").leader;
+    let beside =
+        (0..3).find(|number| leader("other", *number) == leader(TOPIC, 0)).expect("each node leads one");
+    let producer = |topic| Producer::new(partitions.clone(), topic, ProducerSettings::default());
+    producer(TOPIC).send(Record::default()).await.expect("it is written");
+    nodes.stop(if leader(TOPIC, 0).value() == 3 { 2 } else { 3 }).await.expect("it stops");
+
+    let consumer = |topic, number| Consumer::new(partitions.clone(), topic, number, StartAt::Earliest);
+    let (mut deleting, mut reading, writing) =
+        (consumer(TOPIC, 0), consumer("other", beside), producer("other"));
+    let trickle = async {
+        for _ in 0..300 {
+            writing.send_to(beside, Record::default()).await.expect("two replicas are enough");
+            reading.next().await.expect("it is read");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let failure = tokio::select! {
+        biased;
+        deleted = deleting.delete_before(Offset::new(1)) => deleted.expect_err("a replica is missing"),
+        () = trickle => panic!("the deletion has no deadline"),
+    };
+    let reason = PartitionRequestError::NotEnoughReplicas { in_sync: 2, min_in_sync: 3 }.to_string();
+    assert!(matches!(&failure, ConsumeFailure::TooLate(why) if why.contains(&reason)), "{failure}");
     nodes.shutdown().await.expect("they stop");
 }

@@ -125,3 +125,45 @@ fn count_stops_at_a_stored_position_that_no_other_cluster_accepts() {
         assert!(failed.stdout.is_empty() && text(&failed.stderr).contains(cause), "{failed:?}");
     }
 }
+
+#[test]
+fn deleted_records_stop_only_those_who_have_not_read_them() {
+    let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+    nodes.run_with_peers(1, &[]);
+    nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
+    let (config, file) = (nodes.config(1), format!("{}.position", nodes.config(1)));
+    let lose_the_first_of = |partition: &str| {
+        for line in ["record 0\n", "record 1\n"] {
+            fed(&["produce", "orders", "--partition", partition, "--config", &config], line);
+        }
+        nodes.shown(&["topic", "trim", "orders", "--partition", partition, "--before", "1"], 1);
+    };
+    let both =
+        [["--position", &file, "--on-deletion", "stop"], ["--group", "billing", "--on-deletion", "stop"]];
+    let both_stop = || {
+        for options in &both {
+            let stopped = rivven(&[&["consume", "orders", "--config", &config], &options[..]].concat());
+            let names_the_gap =
+                ["0 to 1", "1 to 2"].iter().any(|range| text(&stopped.stderr).contains(range));
+            assert!(!stopped.status.success() && names_the_gap, "{stopped:?}");
+        }
+    };
+    nodes.shown(&["topic", "create", "orders", "--partitions", "2"], 1);
+    for partition in ["0", "1"] {
+        lose_the_first_of(partition);
+    }
+    nodes.shown(&["group", "reset", "billing", "orders", "--to", "earliest"], 1);
+    for options in &both {
+        assert_eq!(consume(&nodes, &[&options[..], &["--count", "1"]].concat()), [1]);
+        assert_eq!(consume(&nodes, options), [1]);
+    }
+
+    nodes.shown(&["topic", "extend", "orders", "--by", "1"], 1);
+    lose_the_first_of("2");
+    both_stop();
+
+    nodes.shown(&["topic", "delete", "orders"], 1);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
+    lose_the_first_of("0");
+    both_stop();
+}

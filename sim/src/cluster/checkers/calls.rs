@@ -37,7 +37,7 @@ impl Checkers {
         let faulty: Vec<u64> = sick.iter().chain(stopped).copied().collect();
         let mut what =
             format!("from {began:?} to {:?}, with only the nodes {faulty:?} out, {failure}", self.now);
-        if let Needs::Topic(name) | Needs::SteadyLeaders(name) = &report.needs
+        if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
             && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
         {
             let describe =

@@ -100,6 +100,8 @@ exemptions! {
     LostBeforeDiscovery "a client's only node fails before it has named the members" ALL_CALLS,
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
         manual("partitions", "With the other settings, it does not repeat a batch that may have been written, for example when the leader changes."),
+    SerialBatches "below level 5, a record times out behind others that wait for a slow follower"
+        manual("upgrading", "With a slow follower in the ISR, the commit times of its batches add up, and a record can exceed its timeout."),
     TopicDeleted "a call fails whose topic is deleted"
         manual("partitions", "Deleting a topic fails the calls that wait for it."),
     AskedNodeIsDown "a call fails that asks a faulty or stopped node"

@@ -178,7 +178,7 @@ pub(super) async fn send(
             sent => sent.map(Ok),
         }
     };
-    match actor.call_with(Needs::Topic(topic.clone()), sending).await {
+    match actor.call_with(Needs::Commit(topic.clone()), sending).await {
         Ok(Err(error)) => {
             let (needs, failure) =
                 (Needs::SteadyLeaders(topic), Some(format!("a record has failed: {error}")));

@@ -8,7 +8,7 @@
 //!
 //! Nodes 1 and 2 lead the partitions. The client produces or consumes, or node 3 catches up. Raft and the client's other requests
 //! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB and a queue of
-//! 50 ms. Later seeds also draw the round trip, the size of the records, a queue of 10 ms to 5 s, and a [`Neighbor`] in the client.
+//! 50 ms. Later seeds also draw the round trip, the size of the records, a queue of 10 ms to 5 s, and a neighbor in the client.
 //! Before some catch-ups, node 3 has led, has deleted its records, and has been replaced in an unclean election.
 //!
 //! | Invariant | Limit |
@@ -23,6 +23,7 @@
 //! | Partitions that accept no records cost next to nothing. | within the limits above |
 //! | The records that a stalled member of a group receives. | less than the manager's budget |
 
+mod case;
 mod cluster;
 mod disk;
 mod neighbors;
@@ -43,42 +44,20 @@ use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use self::case::{CORNERS, Case};
+use self::case::{Neighbor, Transfer};
 use self::cluster::{Cluster, FAR_NODE, TOPIC, manager};
-use self::neighbors::Neighbor;
 use self::wire::Wire;
 use super::{Component, Outcome};
 use crate::kit::quic::entropy;
 use crate::kit::runtime::panics::caught;
 
-/// Number of corners of the matrix.
-pub const CORNERS: u64 = 36;
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
 /// Number of records that a node has written and deleted before an unclean election.
 const DIVERGED_RECORDS: u64 = 20;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Transfer {
-    Produce,
-    Consume,
-    CatchUp,
-}
-
-/// One point of the matrix.
-#[derive(Clone, Copy, Debug)]
-pub struct Case {
-    transfer: Transfer,
-    partitions: u32,
-    mbits: u64,
-    round_trip: Duration,
-    record_bytes: u64,
-    queue: Duration,
-    neighbor: Option<Neighbor>,
-    /// Whether the node that catches up has had other records at the same offsets.
-    has_diverged: bool,
-}
 
 /// What a transfer has achieved.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -89,87 +68,6 @@ pub struct Measured {
     pub sent: u64,
     /// Time of the slowest write to the key-value store.
     pub slowest_write: Duration,
-}
-
-impl Case {
-    /// Returns the case of a seed.
-    #[must_use]
-    pub fn of(seed: u64) -> Case {
-        let mut rest = to_usize(seed % CORNERS);
-        let mut digit = |base| {
-            let digit = rest % base;
-            rest /= base;
-            digit
-        };
-        let corner = Case {
-            transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][digit(3)],
-            partitions: [1, 64][digit(2)],
-            round_trip: Duration::from_millis([200, 2][digit(2)]),
-            mbits: [2, 20, 200][digit(3)],
-            record_bytes: 1000,
-            queue: Duration::from_millis(50),
-            neighbor: None,
-            has_diverged: false,
-        };
-        let mut random = Seed::new(seed).stream("link", 0);
-        let (round_trip, record_bytes) =
-            (Duration::from_millis(random.between(2, 201)), 1000 << random.below(7));
-        let queue = Duration::from_millis(10 << random.below(10));
-        let neighbor = match (corner.transfer, random.chance(1, 2)) {
-            (Transfer::CatchUp, _) => None,
-            (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
-            (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
-            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled(400)),
-            // One batch takes several seconds.
-            (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
-            (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
-        };
-        let has_diverged =
-            corner.transfer == Transfer::CatchUp && corner.partitions == 1 && random.chance(2, 3);
-        let drawn = Case { round_trip, record_bytes, queue, neighbor, has_diverged, ..corner };
-        if seed <= CORNERS { corner } else { drawn }
-    }
-
-    /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
-    fn records(&self) -> u64 {
-        let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
-        let bytes = (self.mbits * 125 * millis).max(6_000_000);
-        bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
-    }
-
-    fn payload(&self) -> u64 {
-        self.records() * self.record_bytes * u64::from(self.partitions)
-    }
-
-    /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
-    fn used_min(&self) -> u64 {
-        if self.queue <= Duration::from_millis(20) { 50 } else { 70 }
-    }
-
-    /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
-    fn start_limit(&self) -> Duration {
-        Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
-    }
-
-    /// Returns the time that this many bytes take on the link.
-    fn time_of(&self, bytes: u64) -> Duration {
-        Duration::from_micros(bytes * 8 / self.mbits)
-    }
-}
-
-impl fmt::Display for Case {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor, has_diverged } =
-            self;
-        write!(
-            f,
-            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue:?}, records of {record_bytes} bytes"
-        )?;
-        if *has_diverged {
-            f.write_str(", after an unclean election")?;
-        }
-        neighbor.map_or(Ok(()), |neighbor| write!(f, ", neighbor {neighbor:?}"))
-    }
 }
 
 impl fmt::Display for Measured {

@@ -11,7 +11,7 @@ use rivven_cluster::{Consumer, GroupConsumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Case;
+use super::case::{Case, Neighbor};
 use super::cluster::{Cluster, FAR_NODE, manager};
 
 const TOPIC: &str = "neighbor";
@@ -21,18 +21,6 @@ const SICK: (u32, usize) = (16, 200_000);
 const BACKLOG_BYTES: u32 = 80_000_000;
 /// The memory of a manager for records that the application has not taken, according to the manual.
 const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Neighbor {
-    /// Writes and reads single records.
-    Quiet,
-    /// Writes to partitions with too few in-sync replicas.
-    OutOfSync,
-    /// Writes to partitions on node 2, whose disk has no room.
-    Overloaded,
-    /// Joins a group with a backlog in this many partitions, and never asks for records.
-    Stalled(u32),
-}
 
 impl Neighbor {
     /// Creates its topic.

@@ -100,10 +100,16 @@ impl PartitionReader {
         let (manager, topic) = (self.shared.positions.partitions.clone(), &self.shared.positions.topic);
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
-            None if self.shared.options.stops_at_deletion => {
-                Consumer::new(manager, topic, self.number, StartAt::Offset(Offset::default()))
-            }
-            None => Consumer::new(manager, topic, self.number, StartAt::Earliest),
+            None => Consumer::new(manager, topic, self.number, self.start_of_unread()),
+        }
+    }
+
+    /// Returns where to start in a log of which the group has read nothing.
+    fn start_of_unread(&self) -> StartAt {
+        if self.shared.options.stops_at_deletion {
+            StartAt::Offset(Offset::default())
+        } else {
+            StartAt::Earliest
         }
     }
 
@@ -157,6 +163,9 @@ impl PartitionReader {
         let stops = (differs && shared.options.settings.stops_at_difference)
             || (is_deleted && shared.options.stops_at_deletion);
         let went_on: Option<Discontinuity> = if stops { None } else { consumer.skip_to_valid() };
+        if went_on == Some(Discontinuity::Replaced) {
+            consumer.seek(self.start_of_unread());
+        }
         if let Some(discontinuity) = went_on {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
             shared.news.send(GroupEvent::WentOn(number, discontinuity));

@@ -6,8 +6,7 @@ use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
 
-use super::starts::Starts;
-use super::{Committed, Records, places};
+use super::{Committed, Records, Starts, places};
 
 impl Records {
     /// Returns whether a replica is judged. After an unclean election, it must have learned of that, and be in sync again.

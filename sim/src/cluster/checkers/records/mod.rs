@@ -25,7 +25,6 @@ use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
 pub use self::restored::Restored;
-use self::starts::Starts;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::cluster::checkers::Exemption;
@@ -42,6 +41,15 @@ mod starts;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
 const PROVES_AFTER: u64 = 90;
+
+/// Bounds for the start of each replica of a partition that is in sync or eligible.
+#[derive(Clone, Copy, Debug, Default)]
+struct Starts {
+    /// Highest start that a client was told to be committed.
+    acknowledged: Offset,
+    /// Highest start that any leader has had.
+    ordered: Offset,
+}
 
 /// The records of all partitions, as the checker knows them.
 #[derive(Clone, Default)]

@@ -2,16 +2,7 @@
 
 use rivven_cluster::id::{Offset, PartitionId};
 
-use super::{Records, ReplicaState};
-
-/// Bounds for the start of each replica of a partition that is in sync or eligible.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Starts {
-    /// Highest start that a client was told to be committed.
-    pub(super) acknowledged: Offset,
-    /// Highest start that any leader has had.
-    pub(super) ordered: Offset,
-}
+use super::{Records, ReplicaState, Starts};
 
 impl Records {
     /// Notes the start of a replica that leads, or has led until this step. It reports that start before it has written it.

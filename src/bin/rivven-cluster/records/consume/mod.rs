@@ -142,11 +142,9 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     if file.is_empty() {
         check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.from).await?;
     }
-    if file.is_empty()
-        && options.position.is_some()
-        && options.count.is_some()
-        && options.from != StartAt::Earliest
-    {
+    let added = options.on_deletion.start_of_unread();
+    let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
+    if file.is_empty() && options.position.is_some() && may_end_early && options.from != added {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
         for number in numbers.clone() {
             file.note(find_start(&partitions, topic, number, options.from).await?);
@@ -154,21 +152,20 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     }
     let (sender, mut receiver) = mpsc::channel(64);
     let memory = partitions.memory_share(numbers.end - numbers.start);
-    let reader = |number: u32, from: StartAt, file: &PositionFile| {
+    let reader = |number: u32, from: Option<StartAt>, file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
             metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
         });
         let (consumer, from) = match id.and_then(|id| file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => (Consumer::new(partitions.clone(), topic, number, from), Some(from)),
+            None => (Consumer::new(partitions.clone(), topic, number, from.unwrap_or(added)), from),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, is_away: false };
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
-    let added = options.on_deletion.start_of_unread();
-    let from = if file.is_empty() || options.partition.is_some() { options.from } else { added };
+    let from = (file.is_empty() || options.partition.is_some()).then_some(options.from);
     let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
     let mut printer = Printer::start(options.form(), options.count)?;
     let mut ticks = tokio::time::interval(STORED_EVERY);
@@ -179,7 +176,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
                 file.write()?;
                 if options.follow && options.partition.is_none() {
                     numbers = numbers.end..partitions.partitions(topic).unwrap_or(0).max(numbers.end);
-                    readers.extend(numbers.clone().map(|number| reader(number, added, &file)));
+                    readers.extend(numbers.clone().map(|number| reader(number, None, &file)));
                 }
             }
             Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
@@ -259,7 +256,7 @@ async fn check_start(
 struct Reader {
     consumer: Consumer,
     number: u32,
-    /// Where it starts, unless it continues at a stored position.
+    /// Where it starts, unless it continues at a stored position or its partition was added.
     from: Option<StartAt>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
@@ -337,7 +334,12 @@ impl Reader {
                     "partition {number}: {other}; use `--on-difference continue` to resume"
                 )));
             }
-            Some(other) => eprintln!("partition {number}: {other}; continuing with the first new record"),
+            Some(other) => {
+                eprintln!("partition {number}: {other}; continuing with the first new record");
+                if other == Discontinuity::Replaced {
+                    self.consumer.seek(self.on_deletion.start_of_unread());
+                }
+            }
         }
         Ok(())
     }

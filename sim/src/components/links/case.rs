@@ -1,0 +1,125 @@
+//! The link, the transfer and the neighbor that a seed stands for.
+
+use core::fmt;
+use core::time::Duration;
+
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::rng::Seed;
+
+/// Number of corners of the matrix.
+pub const CORNERS: u64 = 36;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Transfer {
+    Produce,
+    Consume,
+    CatchUp,
+}
+
+/// Another user of the client's manager.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Neighbor {
+    /// Writes and reads single records.
+    Quiet,
+    /// Writes to partitions with too few in-sync replicas.
+    OutOfSync,
+    /// Writes to partitions on node 2, whose disk has no room.
+    Overloaded,
+    /// Joins a group with a backlog in this many partitions, and never asks for records.
+    Stalled(u32),
+}
+
+/// One point of the matrix.
+#[derive(Clone, Copy, Debug)]
+pub struct Case {
+    pub(super) transfer: Transfer,
+    pub(super) partitions: u32,
+    pub(super) mbits: u64,
+    pub(super) round_trip: Duration,
+    pub(super) record_bytes: u64,
+    pub(super) queue: Duration,
+    pub(super) neighbor: Option<Neighbor>,
+    /// Whether the node that catches up has had other records at the same offsets.
+    pub(super) has_diverged: bool,
+}
+
+impl Case {
+    /// Returns the case of a seed.
+    #[must_use]
+    pub fn of(seed: u64) -> Case {
+        let mut rest = to_usize(seed % CORNERS);
+        let mut digit = |base| {
+            let digit = rest % base;
+            rest /= base;
+            digit
+        };
+        let corner = Case {
+            transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][digit(3)],
+            partitions: [1, 64][digit(2)],
+            round_trip: Duration::from_millis([200, 2][digit(2)]),
+            mbits: [2, 20, 200][digit(3)],
+            record_bytes: 1000,
+            queue: Duration::from_millis(50),
+            neighbor: None,
+            has_diverged: false,
+        };
+        let mut random = Seed::new(seed).stream("link", 0);
+        let (round_trip, record_bytes) =
+            (Duration::from_millis(random.between(2, 201)), 1000 << random.below(7));
+        let queue = Duration::from_millis(10 << random.below(10));
+        let neighbor = match (corner.transfer, random.chance(1, 2)) {
+            (Transfer::CatchUp, _) => None,
+            (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
+            (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
+            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled(400)),
+            // One batch takes several seconds.
+            (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
+            (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
+        };
+        let has_diverged =
+            corner.transfer == Transfer::CatchUp && corner.partitions == 1 && random.chance(2, 3);
+        let drawn = Case { round_trip, record_bytes, queue, neighbor, has_diverged, ..corner };
+        if seed <= CORNERS { corner } else { drawn }
+    }
+
+    /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
+    pub(super) fn records(&self) -> u64 {
+        let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
+        let bytes = (self.mbits * 125 * millis).max(6_000_000);
+        bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
+    }
+
+    pub(super) fn payload(&self) -> u64 {
+        self.records() * self.record_bytes * u64::from(self.partitions)
+    }
+
+    /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
+    pub(super) fn used_min(&self) -> u64 {
+        if self.queue <= Duration::from_millis(20) { 50 } else { 70 }
+    }
+
+    /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
+    pub(super) fn start_limit(&self) -> Duration {
+        Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
+    }
+
+    /// Returns the time that this many bytes take on the link.
+    pub(super) fn time_of(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes * 8 / self.mbits)
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor, has_diverged } =
+            self;
+        write!(
+            f,
+            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue:?}, records of {record_bytes} bytes"
+        )?;
+        if *has_diverged {
+            f.write_str(", after an unclean election")?;
+        }
+        neighbor.map_or(Ok(()), |neighbor| write!(f, ", neighbor {neighbor:?}"))
+    }
+}
