@@ -10,6 +10,9 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use crate::access::Access;
 use crate::output::Failure;
 
+/// Maximum number of offsets that are tried in search of the end of damaged records.
+const PROBES_MAX: usize = 10_000;
+
 pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {
     let (client, manager) = access.partitions().await?;
     let count = manager.partitions(name)?;
@@ -19,9 +22,12 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
     let mut consumer = Consumer::new(Arc::new(manager), name, partition, StartAt::Earliest);
     let start = match consumer.delete_before(Offset::new(before)).await {
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
-            let next = after_damage(&mut consumer, before).await?;
+            let advice = match after_damage(&mut consumer, before).await? {
+                Some(next) => format!("use `--before {next}` to delete that batch, too"),
+                None => "the leader's log names the first offset after the damage".to_owned(),
+            };
             return Err(Failure(format!(
-                "offset {before} is in a damaged batch, and nothing was deleted: use `--before {next}` to delete that batch, too"
+                "offset {before} is in a damaged batch, and nothing was deleted: {advice}"
             )));
         }
         Err(ConsumeFailure::TooLate(reason)) => {
@@ -36,18 +42,15 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
     Ok(())
 }
 
-/// Returns the offset after the damaged records that contain `damaged`.
-async fn after_damage(consumer: &mut Consumer, mut damaged: u64) -> Result<u64, Failure> {
-    let (mut intact, mut step) = (consumer.offsets().await?.high_watermark.value(), 1_u64);
-    // The steps grow from the damage on, so that the search does not end at a later one.
-    while damaged + 1 < intact {
-        let next = damaged.saturating_add(step).min(damaged.midpoint(intact));
+/// Returns the offset after the damaged records that contain `damaged`, unless they are too many.
+async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<Option<u64>, Failure> {
+    // A search in larger steps could pass intact records, and end at later damage.
+    for next in (damaged..).skip(1).take(PROBES_MAX) {
         consumer.seek(StartAt::Offset(Offset::new(next)));
         match consumer.next_batches(Duration::ZERO).await {
-            Err(ConsumeFailure::Damaged { .. }) => damaged = next,
-            read => intact = read.map(|_| next)?,
+            Err(ConsumeFailure::Damaged { .. }) => {}
+            read => return Ok(read.map(|_| Some(next))?),
         }
-        step = step.saturating_mul(2);
     }
-    Ok(intact)
+    Ok(None)
 }
