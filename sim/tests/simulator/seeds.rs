@@ -321,8 +321,8 @@ fn pure_seed_122_keeps_replay() {
     );
 }
 
-/// Below feature level 5, a follower got one read for each fetch, and fetched only after its last write. With a slow disk, it
-/// copied a partition no faster than the producers filled it, so a rolling upgrade never ended.
+/// A follower of an earlier release got one short read for each fetch, and fetched only after its last write. With a slow disk,
+/// it copied a partition no faster than the producers filled it, so a rolling upgrade never ended.
 ///
 /// Detected by `procedures`.
 #[test]

@@ -13,7 +13,7 @@ use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::partition::log::Stored;
-use crate::partition::replica::io::Fetch;
+use crate::partition::replica::io::{Batch, Fetch};
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
 use crate::partition::retention::Chunks;
@@ -69,16 +69,12 @@ impl Hosted {
 
     /// Lets a fetch wait for records. It keeps the turn of the follower's previous one, and a disk read at the same offset.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
-        let before = self.parked.get(&follower);
-        let parked = Parked {
-            fetch,
-            is_fresh: before.is_some_and(|before| before.fetch == fetch)
-                || fetch.knows.1 < self.replica.log().start,
-            is_queued: before.is_some_and(|before| before.is_queued),
-            reading: before
-                .filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch)
-                .and_then(|before| before.reading),
-        };
+        let before = self.parked.remove(&follower);
+        let is_fresh = before.as_ref().is_some_and(|before| before.fetch == fetch)
+            || fetch.knows.1 < self.replica.log().start;
+        let is_queued = before.as_ref().is_some_and(|before| before.is_queued);
+        let same = before.filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch);
+        let parked = Parked { fetch, is_fresh, is_queued, ..same.unwrap_or_else(|| Parked::new(fetch)) };
         self.parked.insert(follower, parked);
     }
 
@@ -135,7 +131,7 @@ impl Hosted {
 }
 
 /// A follower that waits for new records.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
     /// Whether the follower has repeated this fetch, or lacks a deletion, since it was last processed.
@@ -144,11 +140,13 @@ pub(super) struct Parked {
     pub(super) is_queued: bool,
     /// Disk read in progress for it.
     pub(super) reading: Option<ReadId>,
+    /// The records of earlier reads for the same response.
+    pub(super) gathered: Vec<Batch>,
 }
 
 impl Parked {
     pub(super) fn new(fetch: Fetch) -> Parked {
-        Parked { fetch, is_fresh: false, is_queued: false, reading: None }
+        Parked { fetch, is_fresh: false, is_queued: false, reading: None, gathered: Vec::new() }
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A follower that is far behind gets further pieces without waiting for its next fetch. The leader predicts that fetch from the
 //! end of the previous piece. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
-//! So does a follower of a release before feature level 5.
+//! So does a follower of a release before feature level 5. Its response is gathered from several reads if they end early, because
+//! a sync for each short read would keep it from catching up.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use crate::base::effort;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
+use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
 /// Responses that are sent together, by follower.
@@ -147,11 +149,14 @@ impl Replicas {
             return 0;
         }
         let piece = self.settings.answer_bytes.min(self.windows.piece(node));
-        if !is_its_turn && self.windows.queue(node, id, hosted.estimate(fetch.at..end, piece)) {
+        let from = parked.gathered.last().map_or(fetch.at, Batch::end);
+        let left = piece.saturating_sub(length(&parked.gathered));
+        if !is_its_turn && from == fetch.at && self.windows.queue(node, id, hosted.estimate(from..end, piece))
+        {
             hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
             return 0;
         }
-        match hosted.find(id, fetch.at..end, piece) {
+        match hosted.find(id, from..end, left) {
             RecordSource::InMemory(records) => {
                 let bytes = length(&records);
                 deliveries.entry(node).or_default().extend(self.respond(node, id, fetched, records));
@@ -183,13 +188,24 @@ impl Replicas {
         node: NodeId,
         id: PartitionId,
         fetched: Fetched,
-        records: Vec<Batch>,
+        read: Vec<Batch>,
     ) -> Option<Delivery> {
         let (hosted, fetch) = (self.hosted.get_mut(&id)?, fetched.fetch);
-        hosted.parked.remove(&node);
+        let (mut records, piece) = (hosted.parked.remove(&node)?.gathered, self.windows.piece(node));
+        let piece = piece.min(self.settings.answer_bytes);
+        let fits = records.is_empty() || length(&records) + length(&read) <= piece;
+        records.extend(read.into_iter().filter(|_| fits));
         let last = records.last().filter(|_| records[0].first == fetch.at)?;
+        let (has_more, is_strict) =
+            (last.end() < hosted.replica.log().end, !hosted.replica.view().supports(node, EXCHANGES));
+        let is_short = length(&records) < piece / 2 && records.len() < BATCHES_PER_READ / 2;
+        if has_more && is_strict && is_short && fits {
+            hosted.parked.insert(node, Parked { gathered: records, ..Parked::new(fetch) });
+            self.touched.insert(id);
+            return None;
+        }
         self.windows.note_sent(node, id, fetch, last.end(), length(&records));
-        if hosted.replica.view().supports(node, EXCHANGES) && last.end() < hosted.replica.log().end {
+        if has_more && !is_strict {
             hosted
                 .parked
                 .insert(node, Parked::new(Fetch { at: last.end(), last_epoch: Some(last.epoch), ..fetch }));
