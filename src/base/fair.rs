@@ -51,10 +51,15 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Queues an item of this many bytes.
     pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
+        self.push_as(flow, bytes, item, true)
+    }
+
+    /// Like [`FairQueue::push`], if the caller may know that the flow has a backlog. On a long link, such a flow can look quiet.
+    pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> Turn {
         self.serial += 1;
         let end = self.extend(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
-        let is_quiet = start <= self.time && !self.waiting.contains_key(&flow);
+        let is_quiet = may_be_quiet && start <= self.time && !self.waiting.contains_key(&flow);
         let leaves = if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
         let turn = (leaves, self.serial);
         *self.waiting.entry(flow).or_default() += 1;

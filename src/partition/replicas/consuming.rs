@@ -42,7 +42,9 @@ impl Replicas {
         }
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        let consumer = Consumer { consume, wants, until, reading: None, is_queued: false, read_to: None };
+        let was_at_end = consume.from >= hosted.replica.high_watermark();
+        let consumer =
+            Consumer { consume, wants, until, was_at_end, reading: None, is_queued: false, read_to: None };
         hosted.check(&consumer)?;
         hosted.consumers.insert(request, consumer);
         self.patience.insert((until, (request, id)));
@@ -92,7 +94,7 @@ impl Replicas {
         let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
         if is_its_turn {
             bytes = bytes.min(self.mailboxes.turn_bytes(request));
-        } else if self.mailboxes.queue(request, hosted.estimate(from..until, bytes)) {
+        } else if self.mailboxes.queue(request, hosted.estimate(from..until, bytes), consumer.was_at_end) {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
             return 0;
         }

@@ -159,6 +159,8 @@ pub(super) struct Consumer {
     pub(super) reading: Option<ReadId>,
     /// Whether it waits for a grant of its session.
     pub(super) is_queued: bool,
+    /// Whether it had read all committed records when it asked.
+    pub(super) was_at_end: bool,
     /// High watermark at the last disk read for this consumer.
     pub(super) read_to: Option<Offset>,
 }
