@@ -76,6 +76,7 @@ impl Shape {
             self.rest = Some(Rest { traffic, from, until: self.faults_until });
         }
         self.records_flights = stream.chance(1, 16);
+        self.has_hasty_producer = self.beat_interval > 0 && stream.chance(1, 2);
     }
 
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.

@@ -130,6 +130,9 @@ pub struct Shape {
     /// Maximum padding of a record, in bytes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub record_bytes_max: u64,
+    /// Whether one producer has a timeout of a few milliseconds, which its delayed batches outlast. Not in a trial.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_hasty_producer: bool,
     /// Whether an idle store does its maintenance.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tidies: bool,

@@ -56,6 +56,7 @@ impl Shrink for Scenario {
             changed(scenario, |shape| {
                 shape.rest = None;
                 shape.tidies = false;
+                shape.has_hasty_producer = false;
                 shape.records_flights = false;
             })
         },

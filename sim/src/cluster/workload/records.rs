@@ -48,7 +48,9 @@ impl Workload {
         let mut all = JoinSet::new();
         for (place, actor) in self.producers.into_iter().enumerate() {
             let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
-            all.spawn(produce(actor, Arc::clone(&manager), acks.unwrap_or(Acks::All)));
+            let is_hasty = place == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
+            let timeout = if is_hasty { actor.millis(2, 30) } else { actor.timeout() };
+            all.spawn(produce(actor, Arc::clone(&manager), acks.unwrap_or(Acks::All), timeout));
         }
         for actor in self.consumers {
             all.spawn(consume(actor, Arc::clone(&manager)));
@@ -89,11 +91,10 @@ pub(super) fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(Strin
 }
 
 /// Writes a few records at a time: to one partition, by key, or round-robin.
-async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
+async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
     let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
-    let settings =
-        ProducerSettings { acks, timeout: actor.timeout(), patience, batch_bytes, batch_records: 3 };
+    let settings = ProducerSettings { acks, timeout, patience, batch_bytes, batch_records: 3 };
     let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
     let order = LastCommitted::default();
     while !actor.is_over() {
