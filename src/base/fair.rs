@@ -115,7 +115,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         Some((flow, item))
     }
 
-    /// Counts bytes that a flow has got beyond those of its items. They are free while nobody waits.
+    /// Counts bytes that a flow has got beyond those of its items. They are free while the queue is empty.
     pub(crate) fn charge(&mut self, flow: F, bytes: usize) {
         if !self.is_empty() && bytes > 0 {
             self.extend(flow, to_u64(bytes));

@@ -224,7 +224,7 @@ impl Mailboxes {
         true
     }
 
-    /// Returns the bytes that a read may take in its turn.
+    /// Returns the maximum size of a read that has waited in the queue.
     pub(super) fn turn_bytes(&self, request: RequestId) -> usize {
         let mailbox = self.asked(request).and_then(|asked| self.of.get(&asked.session));
         mailbox.map_or(usize::MAX, |mailbox| mailbox.piece)

@@ -74,7 +74,7 @@ impl Tombstones {
         if is_recorded { self.append(&producers.within(before..start)) } else { Vec::new() }
     }
 
-    /// Replaces all tombstones, when the partition's log begins anew. Returns the changes of the tombstone log.
+    /// Replaces all tombstones, when the partition's log restarts. Returns the changes of the tombstone log.
     pub(super) fn replace(&mut self, start: Offset, deleted: &[(ProducerId, Written)]) -> Vec<What> {
         let removal = self.has_log().then_some(What::Remove);
         *self = Tombstones { start, is_new: !deleted.is_empty(), ..Tombstones::default() };

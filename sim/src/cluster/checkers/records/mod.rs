@@ -45,7 +45,7 @@ const PROVES_AFTER: u64 = 90;
 /// Bounds for the start of each replica of a partition that is in sync or eligible.
 #[derive(Clone, Copy, Debug, Default)]
 struct Starts {
-    /// Highest start that a client was told to be committed.
+    /// Highest start that was acknowledged to a client.
     acknowledged: Offset,
     /// Highest start that any leader has had.
     ordered: Offset,
