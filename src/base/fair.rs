@@ -4,7 +4,7 @@
 //! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
 //! waits (Goyal, Vin and Cheng, 1996). The items of one flow keep their order.
 //!
-//! A flow that has used no more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
+//! A flow that has used at most a few KiB more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
 //! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
 
 use core::ops::Range;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::primitives::to_u64;
 
-/// Bytes of a quiet flow's item that delay it in full. Small items of all flows thus leave before it.
+/// Bytes by which a quiet flow may be ahead, and bytes of its item that delay it in full. Small items of all flows thus leave before it.
 const QUIET_BYTES: u64 = 16 * 1024;
 /// Factor by which its other bytes delay it less.
 const QUIET_FACTOR: u64 = 1024;
@@ -59,7 +59,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.serial += 1;
         let end = self.extend(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
-        let is_quiet = may_be_quiet && start <= self.time && !self.waiting.contains_key(&flow);
+        let is_quiet = may_be_quiet && start <= self.time + QUIET_BYTES && !self.waiting.contains_key(&flow);
         let leaves = if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
         let turn = (leaves, self.serial);
         *self.waiting.entry(flow).or_default() += 1;
@@ -177,13 +177,15 @@ mod tests {
         for flow in (0..64).cycle().take(64 * 8) {
             queue.push(flow, 256_000, flow);
         }
-        let mut overtaken_by = |first: usize| {
-            (0..first).for_each(|_| _ = queue.pop());
+        (0..70).for_each(|_| _ = queue.pop());
+        queue.push(99, 100, 99);
+        assert_eq!(queue.pop(), Some(99));
+        let mut overtaken_by = || {
             queue.push(99, 1_000_000, 99);
             core::iter::from_fn(|| queue.pop()).take_while(|flow| *flow != 99).count()
         };
-        assert_eq!(overtaken_by(70), 0);
-        assert!(overtaken_by(0) > 64 * 4);
+        assert_eq!(overtaken_by(), 0);
+        assert!(overtaken_by() > 64 * 4);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::{Due as _, Replicas};
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::{Instant, WallSeconds};
+use crate::partition::records::RecordsError;
 use crate::partition::replica::io::{Acks, Batch, OffsetError};
 
 /// Minimum and maximum time that a consumer waits for records.
@@ -42,9 +43,7 @@ impl Replicas {
         }
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        let was_at_end = consume.from >= hosted.replica.high_watermark();
-        let consumer =
-            Consumer { consume, wants, until, was_at_end, reading: None, is_queued: false, read_to: None };
+        let consumer = Consumer { consume, wants, until, reading: None, is_queued: false, read_to: None };
         hosted.check(&consumer)?;
         hosted.consumers.insert(request, consumer);
         self.patience.insert((until, (request, id)));
@@ -89,12 +88,14 @@ impl Replicas {
                 return 0;
             }
             WaitCondition::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
-            WaitCondition::Boundary => end,
+            WaitCondition::Boundary(_) => end,
         };
         let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
         if is_its_turn {
             bytes = bytes.min(self.mailboxes.turn_bytes(request));
-        } else if self.mailboxes.queue(request, hosted.estimate(from..until, bytes), consumer.was_at_end) {
+        } else if let WaitCondition::Records(backlog) = wants
+            && self.mailboxes.queue(request, hosted.estimate(from..until, bytes), backlog.is_some())
+        {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
             return 0;
         }
@@ -123,6 +124,18 @@ impl Replicas {
         self.send_batches(id, request, batches);
     }
 
+    /// Handles that the disk cannot read the records for a consumer.
+    pub(super) fn fail_read(&mut self, id: PartitionId, request: RequestId) {
+        let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request));
+        // If the damage begins at the offset of a deletion, the batch before it shows that.
+        if let Some(consumer) = consumer.filter(|it| it.wants == WaitCondition::Boundary(it.consume.from)) {
+            consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
+            self.touched.insert(id);
+        } else {
+            self.complete_consumer(id, request, Err(RecordsError::Checksum.into()));
+        }
+    }
+
     fn send_batches(&mut self, id: PartitionId, request: RequestId, mut batches: Vec<Batch>) {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         let Some(consumer) = hosted.consumers.get_mut(&request) else { return };
@@ -131,8 +144,9 @@ impl Replicas {
         // sent.
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first) = batches.first() else { return };
-        if consumer.wants == WaitCondition::Boundary {
-            consumer.wants = WaitCondition::Deletion(first.first);
+        if let WaitCondition::Boundary(offset) = consumer.wants {
+            consumer.wants =
+                WaitCondition::Deletion(if first.end() == offset { offset } else { first.first });
             self.touched.insert(id);
             return;
         }
@@ -164,7 +178,7 @@ impl Replicas {
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let answer = match consumer.wants {
-                WaitCondition::Boundary => Err(PartitionRequestError::NotAvailable),
+                WaitCondition::Boundary(_) => Err(PartitionRequestError::NotAvailable),
                 WaitCondition::Deletion(_) => {
                     let short = hosted.replica.may_produce(Acks::All).err();
                     Err(short.map_or(PartitionRequestError::TimedOut, PartitionRequestError::from))
@@ -245,9 +259,9 @@ impl Hosted {
         match wants {
             WaitCondition::Deletion(_) => Ok(()),
             // Retention has overtaken the search. A retry finds nothing to delete.
-            WaitCondition::Boundary if is_too_early => Err(PartitionRequestError::NotAvailable),
+            WaitCondition::Boundary(_) if is_too_early => Err(PartitionRequestError::NotAvailable),
             _ if is_too_early || is_too_late => Err(PartitionRequestError::OutOfRange { start, end }),
-            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::Boundary => Ok(()),
+            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::Boundary(_) => Ok(()),
         }
     }
 

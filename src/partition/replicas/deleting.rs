@@ -41,7 +41,7 @@ impl Replicas {
         let wants = if offset <= start || offset == end {
             WaitCondition::Deletion(offset.max(start))
         } else {
-            WaitCondition::Boundary
+            WaitCondition::Boundary(offset)
         };
         self.consume(
             now,

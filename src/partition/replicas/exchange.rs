@@ -83,7 +83,7 @@ pub enum Question {
     Plain(PartitionRequest),
     /// Append a batch if the log contains the one with this stamp. Otherwise fail with `NotAvailable`.
     After(Stamp, Produce),
-    /// Read the batches that end at or before this offset. There may be none.
+    /// Read the batches of a backlog that end at or before this offset. There may be none.
     Range(Consume, Offset),
     /// Return a batch without records, with the leader epoch of the record at the offset. It works for damaged records, too.
     Epoch(Consume),

@@ -159,8 +159,6 @@ pub(super) struct Consumer {
     pub(super) reading: Option<ReadId>,
     /// Whether it waits for a grant of its session.
     pub(super) is_queued: bool,
-    /// Whether it had read all committed records when it asked.
-    pub(super) was_at_end: bool,
     /// High watermark at the last disk read for this consumer.
     pub(super) read_to: Option<Offset>,
 }
@@ -172,8 +170,8 @@ pub(super) enum WaitCondition {
     Records(Option<Offset>),
     /// The leader epoch of a record.
     Epoch,
-    /// The start of the batch with a record, so that the batches before it can be deleted.
-    Boundary,
+    /// The start of the batch with the record at an offset, so that the batches before it can be deleted.
+    Boundary(Offset),
     /// That the deletion of the records before an offset is committed.
     Deletion(Offset),
 }

@@ -214,12 +214,12 @@ impl Mailboxes {
     }
 
     /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, request: RequestId, bytes: usize, was_at_end: bool) -> bool {
+    pub(super) fn queue(&mut self, request: RequestId, bytes: usize, has_backlog: bool) -> bool {
         let Some(asked) = self.asked(request) else { return false };
         let must_wait = |mailbox: &&mut Mailbox| !mailbox.has_grant() || !mailbox.queued.is_empty();
         let Some(mailbox) = self.change(asked).filter(must_wait) else { return false };
         let expected = bytes.min(mailbox.piece);
-        mailbox.queued.push_as(asked.partition, expected, (asked.partition, request), was_at_end);
+        mailbox.queued.push_as(asked.partition, expected, (asked.partition, request), !has_backlog);
         self.questions.insert(request, RequestOrigin { expected, ..asked });
         true
     }

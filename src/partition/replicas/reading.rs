@@ -9,7 +9,6 @@ use super::traffic::Action;
 use crate::base::id::{Offset, PartitionId, ReadId};
 use crate::base::knobs::Knob;
 use crate::partition::log::Read;
-use crate::partition::records::RecordsError;
 use crate::partition::replica::io::Batch;
 
 /// Maximum number of disk reads in progress. Their results stay in memory until they are sent.
@@ -119,9 +118,7 @@ impl Replicas {
             Some(Reader::Follower(node)) => {
                 _ = self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))
             }
-            Some(Reader::Consumer(request)) => {
-                self.complete_consumer(partition, request, Err(RecordsError::Checksum.into()))
-            }
+            Some(Reader::Consumer(request)) => self.fail_read(partition, request),
             None => {}
         }
         Some((partition, from))

@@ -271,3 +271,25 @@ async fn search_by_the_system_time_finds_each_later_record() {
     }
     nodes.shutdown().await.expect("they stop");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_read_of_an_empty_partition_does_not_wait_for_memory() {
+    // Sixteen records fill a share, and one more overdraws it.
+    const BUSY: u32 = 17;
+    let (nodes, partitions) = cluster().await;
+    partitions.create_topic(NewTopic::new("orders", BUSY + 1)).await.expect("it is created");
+    let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+    let (share, mut held) = (partitions.memory_share(BUSY + 1), Vec::new());
+    let read = async |number| {
+        let mut consumer = Consumer::new(partitions.clone(), "orders", number, StartAt::Earliest);
+        let read = tokio::time::timeout(PATIENCE, consumer.next_in(&share, core::time::Duration::ZERO)).await;
+        read.expect("there is room").expect("it is read")
+    };
+    for number in 0..BUSY {
+        producer.send_to(number, record("x".repeat(1_000_000))).await.expect("it is written");
+        held.push(read(number).await);
+    }
+    assert!(held.iter().all(|(records, _)| records.len() == 1));
+    assert!(read(BUSY).await.0.is_empty());
+    nodes.shutdown().await.expect("they stop");
+}

@@ -13,6 +13,8 @@ use super::fetcher::Fetcher;
 use super::{ConsumeFailure, Consumer};
 use crate::client::Consumed;
 use crate::partition::records;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::client::budget::{MemoryShare, Reservation};
 
 /// Time without records from its node after which a read gives up its reservation, so that it blocks no other partition.
@@ -31,9 +33,10 @@ impl Consumer {
         wait: Duration,
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.share = share.clone();
-        let is_at_end = self.is_checked() && self.reader.offset() >= Some(self.high_watermark);
+        self.stopped = None;
+        let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
         let mut bytes = match self.last_bytes {
-            _ if is_at_end || self.target.route().is_err() => 0,
+            _ if !has_backlog => 0,
             0 => share.expected(),
             last => last,
         };
@@ -48,6 +51,30 @@ impl Consumer {
             }
             self.reader = before;
             self.fetcher = Fetcher::default();
+        }
+    }
+
+    /// Returns whether records wait for it. Before its first read, it asks the leader.
+    async fn has_backlog(&mut self) -> Result<bool, ConsumeFailure> {
+        if self.is_checked() {
+            return Ok(self.reader.offset() < Some(self.high_watermark));
+        }
+        let PartitionRequest::Consume(next) = self.reader.request(1, Duration::ZERO) else {
+            return Ok(false);
+        };
+        // At a lower feature level, the answer would have records.
+        if !self.target.partitions.has_exchanges() {
+            return Ok(true);
+        }
+        let own = self.reader.offset();
+        match self.ask(Question::Epoch(Consume { from: own.unwrap_or_default(), ..next })).await {
+            Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
+            Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, end })) => {
+                Ok(own.is_none() && start < end)
+            }
+            Err(late @ ConsumeFailure::TooLate(_)) => Err(late),
+            // The read reports any other failure itself.
+            Ok(_) | Err(_) => Ok(false),
         }
     }
 

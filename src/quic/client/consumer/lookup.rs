@@ -189,7 +189,10 @@ impl Consumer {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         if position.is_bare() || position.offset() == Offset::default() {
             // There is no record to compare, but the answer identifies the cluster.
-            return self.offsets().await.map(|_| None);
+            return match self.ask(Question::Epoch(Consume::FINDS_START)).await {
+                Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
+                Err(failure) => Err(failure),
+            };
         }
         let mut probe = Consumer::resume(self.target.partitions.clone(), &self.target.topic, position);
         while !probe.is_checked() {
@@ -209,7 +212,7 @@ impl Consumer {
         Ok(probe.reader.checked_in())
     }
 
-    async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
+    pub(super) async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
         self.ask_in(None, question).await
     }
 
@@ -241,8 +244,8 @@ impl Consumer {
 
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
     fn is_replaced(&self, ended: &RequestOutcome) -> bool {
-        let Some(own) = self.position().and_then(RecordPosition::cluster).filter(|_| ended.result.is_ok())
-        else {
+        let is_answered = matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_)));
+        let Some(own) = self.position().and_then(RecordPosition::cluster).filter(|_| is_answered) else {
             return matches!(ended.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         };
         match ended.cluster {

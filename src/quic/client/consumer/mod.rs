@@ -311,6 +311,10 @@ impl Consumer {
             let (limit, _) =
                 self.target.partitions.exchanges().link(Direction::Read, &route.address).window();
             consume.bytes = consume.bytes.min(saturating_u32(limit));
+            // The leader lets the reads of consumers that have reached the end go first.
+            if self.is_checked() && consume.from < self.high_watermark {
+                return Question::Range(consume, self.high_watermark);
+            }
         }
         Question::Plain(PartitionRequest::Consume(consume))
     }
@@ -349,13 +353,17 @@ impl Consumer {
         }
         self.reader = reader;
         self.id = self.position().map(RecordPosition::partition).or(self.id);
+        if let Ok(Answer::Consumed { high_watermark, .. } | Answer::Offsets { high_watermark, .. }) = &answer
+        {
+            self.high_watermark = *high_watermark;
+        }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
-                if let Ok(Answer::Consumed { batches, high_watermark }) = &answer {
-                    self.high_watermark = *high_watermark;
-                    if cluster.is_some() && bytes > 1 {
-                        self.fetcher.read_ahead(&self.target, &self.share, &route, batches, *high_watermark);
-                    }
+                if let Ok(Answer::Consumed { batches, .. }) = &answer
+                    && cluster.is_some()
+                    && bytes > 1
+                {
+                    self.fetcher.read_ahead(&self.target, &self.share, &route, batches, self.high_watermark);
                 }
                 Ok(Some(decoded))
             }
