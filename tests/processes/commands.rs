@@ -1,12 +1,14 @@
 //! Runs commands of the binary, and sends signals to processes.
 
 use std::ffi::OsStr;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc::{Receiver, channel};
 
 use crate::support::ports::free_address;
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::waiting::until;
 
 impl Nodes {
     /// Runs a command that must succeed with a node's configuration file, and returns its output.
@@ -63,4 +65,53 @@ pub fn with_input(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>, input:
 /// Sends a signal, such as `-TERM`, to a process that must exist.
 pub fn send_signal(process: u32, signal: &str) {
     assert!(Command::new("kill").args([signal, &process.to_string()]).status().expect("kill runs").success());
+}
+
+/// A command that runs beside the test. It is killed when this value is dropped.
+pub struct Beside {
+    pub process: Child,
+    pub lines: Receiver<String>,
+}
+
+impl Drop for Beside {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl Beside {
+    pub fn start(arguments: &[&str]) -> Beside {
+        let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the program runs");
+        let output = BufReader::new(process.stdout.take().expect("piped"));
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            output.lines().map_while(Result::ok).take_while(|line| sender.send(line.clone()).is_ok()).count()
+        });
+        Beside { process, lines }
+    }
+
+    /// Returns the next line of the output.
+    pub fn line(&self) -> String {
+        self.lines.recv_timeout(PATIENCE).expect("a line")
+    }
+
+    /// Ends the input of the process.
+    pub fn release(&mut self) {
+        drop(self.process.stdin.take());
+    }
+
+    pub fn signal(&self, signal: &str) {
+        send_signal(self.process.id(), signal);
+    }
+
+    /// Waits until the process ends, and returns its exit code.
+    pub fn ends(&mut self) -> Option<i32> {
+        until("the exit", || self.process.try_wait().expect("it is ours")).code()
+    }
 }

@@ -1,10 +1,9 @@
 //! Keys, locks and elections by the command line: real processes, any bytes, and holders that are stopped and killed.
 
 use std::ffi::OsStr;
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::process::Output;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -12,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use rivven_cluster::client::{Queue, RECIPE_PREFIX};
 use serde_json::{Value, json};
 
-use crate::commands::{send_signal, succeeded, with_input};
+use crate::commands::{Beside, succeeded, with_input};
 use crate::support::{Nodes, PATIENCE, rivven, text};
 use crate::waiting::until;
 
@@ -146,55 +145,6 @@ fn a_watch_prints_each_change(nodes: &Nodes) {
     assert_eq!((put["at"].to_string(), &put["after"]["value"]), (index.to_owned(), &"one".into()), "{put}");
     let deleted = parse(&json.line());
     assert_eq!((&deleted["before"], &deleted["after"]), (&put["after"], &Value::Null), "{deleted}");
-}
-
-/// A command that runs beside the test. It is killed when this value is dropped.
-struct Beside {
-    process: Child,
-    lines: Receiver<String>,
-}
-
-impl Drop for Beside {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Beside {
-    fn start(arguments: &[&str]) -> Beside {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program runs");
-        let output = BufReader::new(process.stdout.take().expect("piped"));
-        let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            output.lines().map_while(Result::ok).take_while(|line| sender.send(line.clone()).is_ok()).count()
-        });
-        Beside { process, lines }
-    }
-
-    /// Returns the next line of the output.
-    fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a line")
-    }
-
-    /// Ends the input of the process.
-    fn release(&mut self) {
-        drop(self.process.stdin.take());
-    }
-
-    fn signal(&self, signal: &str) {
-        send_signal(self.process.id(), signal);
-    }
-
-    /// Waits until the process ends, and returns its exit code.
-    fn ends(&mut self) -> Option<i32> {
-        until("the exit", || self.process.try_wait().expect("it is ours")).code()
-    }
 }
 
 /// Prints the fencing token, and ends with exit code 7 when its input ends.

@@ -258,19 +258,11 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
             assert_eq!(nodes.shown(&["consume", "orders", "--from", offset, "--count", "1"], 4), record);
         }
         assert!(fails(&["consume", "orders", "--config", &nodes.config(4)]).contains("offset 1"));
-        let inside = fails(&[
-            "topic",
-            "trim",
-            "orders",
-            "--partition",
-            "0",
-            "--before",
-            "2",
-            "--config",
-            &nodes.config(4),
-        ]);
+        let trim = ["topic", "trim", "orders", "--partition", "0", "--before"];
+        assert!(nodes.shown(&[&trim[..], &["1"]].concat(), 4).contains("starts at offset 1"));
+        let inside = fails(&[&trim[..], &["2", "--config", &nodes.config(4)]].concat());
         assert!(inside.contains("use `--before 4`"), "{inside}");
-        let trimmed = nodes.shown(&["topic", "trim", "orders", "--partition", "0", "--before", "6"], 4);
+        let trimmed = nodes.shown(&[&trim[..], &["6"]].concat(), 4);
         assert!(trimmed.contains("starts at offset 6"), "{trimmed}");
         assert_eq!(nodes.lines("orders", 4), ["last"]);
         nodes.kill(4);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::ops::Range;
 
+use crate::commands::Beside;
 use crate::partitions_cli::{active, fed};
 use crate::support::{Nodes, rivven, text};
 
@@ -143,8 +144,9 @@ fn deleted_records_stop_only_those_who_have_not_read_them() {
     let both_stop = || {
         for options in &both {
             let stopped = rivven(&[&["consume", "orders", "--config", &config], &options[..]].concat());
-            let names_the_gap =
-                ["0 to 1", "1 to 2"].iter().any(|range| text(&stopped.stderr).contains(range));
+            let names_the_gap = ["offset 0 to 1 were deleted", "before offset 1 were deleted"]
+                .iter()
+                .any(|range| text(&stopped.stderr).contains(range));
             assert!(!stopped.status.success() && names_the_gap, "{stopped:?}");
         }
     };
@@ -166,4 +168,26 @@ fn deleted_records_stop_only_those_who_have_not_read_them() {
     nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
     lose_the_first_of("0");
     both_stop();
+}
+
+#[test]
+fn follower_that_began_at_an_offset_continues_after_a_later_deletion() {
+    let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+    nodes.run_with_peers(1, &[]);
+    nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
+    nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
+    produce(&nodes, 0..2);
+    let follower =
+        Beside::start(&["consume", "orders", "--follow", "--from", "1", "--config", &nodes.config(1)]);
+    assert_eq!(follower.line(), "record 1");
+
+    follower.signal("-STOP");
+    for number in 2..5 {
+        produce(&nodes, number..number + 1);
+    }
+    nodes.shown(&["topic", "trim", "orders", "--partition", "0", "--before", "4"], 1);
+    follower.signal("-CONT");
+    // A read that was waiting already may have got one record.
+    let next = core::iter::repeat_with(|| follower.line()).find(|line| line != "record 2");
+    assert_eq!(next.as_deref(), Some("record 4"));
 }

@@ -10,8 +10,8 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use crate::access::Access;
 use crate::output::Failure;
 
-/// Maximum number of offsets that are tried in search of the end of damaged records.
-const PROBES_MAX: usize = 10_000;
+/// Fraction of the damaged records so far, as a divisor, that the search for their end skips in one step.
+const STEP_DIVISOR: u64 = 16;
 
 pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {
     let (client, manager) = access.partitions().await?;
@@ -22,12 +22,9 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
     let mut consumer = Consumer::new(Arc::new(manager), name, partition, StartAt::Earliest);
     let start = match consumer.delete_before(Offset::new(before)).await {
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
-            let advice = match after_damage(&mut consumer, before).await? {
-                Some(next) => format!("use `--before {next}` to delete that batch, too"),
-                None => "the leader's log names the first offset after the damage".to_owned(),
-            };
+            let next = after_damage(&mut consumer, before).await?;
             return Err(Failure(format!(
-                "offset {before} is in a damaged batch, and nothing was deleted: {advice}"
+                "offset {before} is in a damaged batch, and nothing was deleted: use `--before {next}` to delete all records up to the next intact one"
             )));
         }
         Err(ConsumeFailure::TooLate(reason)) => {
@@ -42,15 +39,18 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
     Ok(())
 }
 
-/// Returns the offset after the damaged records that contain `damaged`, unless they are too many.
-async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<Option<u64>, Failure> {
-    // A search in larger steps could pass intact records, and end at later damage.
-    for next in (damaged..).skip(1).take(PROBES_MAX) {
+/// Returns the first offset of an intact batch after the `damaged` one, or the end of the log.
+async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<u64, Failure> {
+    let end = consumer.offsets().await?.high_watermark.value();
+    let (mut low, mut high) = (damaged, end);
+    while low + 1 < high {
+        // Small steps pass only a few intact records between two damaged ranges.
+        let next = (low + 1 + (low - damaged) / STEP_DIVISOR).min(low.midpoint(high));
         consumer.seek(StartAt::Offset(Offset::new(next)));
         match consumer.next_batches(Duration::ZERO).await {
-            Err(ConsumeFailure::Damaged { .. }) => {}
-            read => return Ok(read.map(|_| Some(next))?),
+            Err(ConsumeFailure::Damaged { .. }) => low = next,
+            read => high = read.map(|_| next)?,
         }
     }
-    Ok(None)
+    Ok(high)
 }

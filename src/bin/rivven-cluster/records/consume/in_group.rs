@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_cluster::client::{
-    GroupConsumer, GroupOptions, GroupRecords, GroupSettings, PartitionManager, StartAt,
+    ConsumeFailure, GroupConsumer, GroupFailure, GroupOptions, GroupRecords, GroupSettings, PartitionManager,
+    StartAt,
 };
+use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
@@ -81,6 +83,14 @@ impl Member<'_> {
                 Err(failure) if follows && failure.is_temporary() => {
                     eprintln!("cannot read, retrying: {failure}");
                     true
+                }
+                Err(GroupFailure::Partition {
+                    number,
+                    failure: ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }),
+                }) if self.options.on_deletion == OnDeletion::Stop => {
+                    return Err(Failure(format!(
+                        "partition {number}: the unread records before offset {start} were deleted; use `group reset` or `--on-deletion continue` to skip them"
+                    )));
                 }
                 Err(failure) => return Err(failure.into()),
             };

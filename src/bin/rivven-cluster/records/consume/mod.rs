@@ -256,7 +256,7 @@ async fn check_start(
 struct Reader {
     consumer: Consumer,
     number: u32,
-    /// Where it starts, unless it continues at a stored position or its partition was added.
+    /// Where it starts, until it has. `None` if it continues at a stored position or its partition was added.
     from: Option<StartAt>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
@@ -290,6 +290,7 @@ impl Reader {
             let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
                 continue;
             };
+            self.from = None;
             if sender.send((position.clone(), consumed, reservation)).await.is_err()
                 || end.is_some_and(|end| end <= position.offset())
             {
