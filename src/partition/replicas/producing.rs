@@ -178,6 +178,13 @@ impl Replicas {
         self.check_room(length)
     }
 
+    /// Returns whether a replica knows that it has written this batch, or a later one of its producer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remembers(&self, id: PartitionId, stamp: Stamp) -> bool {
+        self.hosted.get(&id).is_some_and(|hosted| hosted.producers.contains(stamp))
+    }
+
     /// Checks whether a batch of this many bytes would be accepted now.
     fn admits(&self, id: PartitionId, acks: Acks, bytes: usize) -> Result<(), PartitionRequestError> {
         self.check_room(bytes)?;

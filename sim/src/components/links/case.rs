@@ -8,6 +8,8 @@ use rivven_cluster::rng::Seed;
 
 /// Number of corners of the matrix.
 pub const CORNERS: u64 = 36;
+/// Bytes of a producer's full batch.
+pub(super) const BATCH_BYTES: u64 = 256 * 1024;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Transfer {
@@ -19,7 +21,7 @@ pub(super) enum Transfer {
 /// Another user of the client's manager.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Neighbor {
-    /// Writes and reads single records.
+    /// Writes and reads single records, one of which is large.
     Quiet,
     /// Writes to partitions with too few in-sync replicas.
     OutOfSync,
@@ -85,8 +87,14 @@ impl Case {
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
     pub(super) fn records(&self) -> u64 {
         let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
-        let bytes = (self.mbits * 125 * millis).max(6_000_000);
+        let rounds = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
+        let bytes = (self.mbits * 125 * millis).max(6_000_000).max(self.first_round() * rounds);
         bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
+    }
+
+    /// Returns the bytes of one full batch of each partition.
+    pub(super) fn first_round(&self) -> u64 {
+        BATCH_BYTES * u64::from(self.partitions)
     }
 
     pub(super) fn payload(&self) -> u64 {

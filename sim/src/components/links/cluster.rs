@@ -75,7 +75,7 @@ impl Resolver for Literal {
     }
 }
 
-fn address(host: u8, port: u16) -> SocketAddr {
+pub(super) fn address(host: u8, port: u16) -> SocketAddr {
     SocketAddr::new(Ipv4Addr::new(10, 0, u8::from(host >= FAR_NODE), host).into(), port)
 }
 

@@ -19,7 +19,7 @@
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
-//! | A record of a quiet topic is written, and then read. | each within 350 ms, 3 round trips and the time of 1.5 MiB |
+//! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms, 3 round trips, and the time of twice itself, 768 KiB and the other connection's bytes |
 //! | Partitions that accept no records cost next to nothing. | within the limits above |
 //! | The records that a stalled member of a group receives. | less than the manager's budget |
 
@@ -27,6 +27,7 @@ mod case;
 mod cluster;
 mod disk;
 mod neighbors;
+mod quiet;
 mod wire;
 
 use core::fmt;
@@ -155,7 +156,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
         biased;
         () = transfer => {}
         () = keep_writing(&client, &mut slowest_write) => {}
-        Some(Err(failed)) = neighbors.join_next() => std::panic::resume_unwind(failed.into_panic()),
+        () = pass_on_panics(&mut neighbors) => {}
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
@@ -177,6 +178,14 @@ async fn diverge(cluster: &mut Cluster) {
     cluster.stop(FAR_NODE).await;
     cluster.start_node(1).await;
     cluster.elect_uncleanly(1).await;
+}
+
+/// Panics when one of these tasks does, and never returns.
+async fn pass_on_panics(tasks: &mut JoinSet<()>) {
+    while let Some(ended) = tasks.join_next().await {
+        ended.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()));
+    }
+    core::future::pending().await
 }
 
 async fn keep_writing(client: &Client, slowest: &mut Duration) {

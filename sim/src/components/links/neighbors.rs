@@ -4,17 +4,18 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_cluster::client::{GroupSettings, ProducerSettings, StartAt};
+use rivven_cluster::client::{GroupSettings, ProducerSettings};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::primitives::to_usize;
-use rivven_cluster::{Consumer, GroupConsumer, PartitionManager, Producer};
+use rivven_cluster::{GroupConsumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
 use super::cluster::{Cluster, FAR_NODE, manager};
+use super::quiet;
 
-const TOPIC: &str = "neighbor";
+pub(super) const TOPIC: &str = "neighbor";
 /// Partitions of a topic that accepts no records, and the bytes that wait for each.
 const SICK: (u32, usize) = (16, 200_000);
 /// Bytes of the backlog of a group.
@@ -27,7 +28,7 @@ impl Neighbor {
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
         let on = |partitions: u32, hosts: &[u8]| (0..partitions).map(|_| hosts.to_vec()).collect();
         match self {
-            Neighbor::Quiet => cluster.create(TOPIC, on(1, &[1]), 1).await,
+            Neighbor::Quiet => cluster.create(TOPIC, on(2, &[1]), 1).await,
             Neighbor::OutOfSync => {
                 cluster.create(TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
                 cluster.stop(FAR_NODE).await;
@@ -52,7 +53,7 @@ impl Neighbor {
     ) -> JoinSet<()> {
         let partitions = Arc::clone(partitions);
         match self {
-            Neighbor::Quiet => JoinSet::from_iter([exchange_single_records(partitions, case)]),
+            Neighbor::Quiet => quiet::start(cluster, partitions, case).await,
             Neighbor::OutOfSync | Neighbor::Overloaded => {
                 let writers = write_to_each(partitions, SICK);
                 sleep(case.time_of(8_000_000) + case.round_trip * 20).await;
@@ -90,23 +91,4 @@ fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)
         async move { _ = producer.send_to(number, record).await.expect("a record is written or waits") }
     };
     (0..count).map(write).collect()
-}
-
-async fn exchange_single_records(partitions: Arc<PartitionManager>, case: Case) {
-    let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
-    let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Offset(Default::default()));
-    // A record may wait for the smallest window and two batches, on a connection that shares the link with another one.
-    let limit = Duration::from_millis(350) + case.time_of(2 * 3 * 256 * 1024) + case.round_trip * 3;
-    loop {
-        sleep(Duration::from_millis(300)).await;
-        let began = Instant::now();
-        producer.send(Record::default()).await.expect("a quiet topic takes a record");
-        let written = began.elapsed();
-        while consumer.next().await.expect("a quiet topic can be read").is_empty() {}
-        let read = began.elapsed() - written;
-        assert!(
-            written.max(read) <= limit,
-            "a single record is written in {written:?}, and read in {read:?}"
-        );
-    }
 }

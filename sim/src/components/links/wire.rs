@@ -32,8 +32,10 @@ struct State {
     delay: Duration,
     /// Longest time for which a packet waits.
     queue: Duration,
-    /// For each direction of the link, the time until which it is busy, and the bytes that were sent to it.
-    directions: [(Instant, u64); 2],
+    /// For each direction of the link, the time until which it is busy.
+    busy_until: [Instant; 2],
+    /// Bytes that were sent to the link, by whether they went to the far network, and by their host in the near one.
+    sent: BTreeMap<(bool, IpAddr), u64>,
     mailboxes: BTreeMap<SocketAddr, Mailbox>,
     datagrams: u64,
 }
@@ -59,12 +61,13 @@ fn is_far(address: SocketAddr) -> bool {
 
 impl Wire {
     pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration) -> Wire {
-        let (delay, directions) = (round_trip / 2, [(Instant::now(), 0); 2]);
+        let (delay, busy_until) = (round_trip / 2, [Instant::now(); 2]);
         Wire(Arc::new(Mutex::new(State {
             mbits,
             delay,
             queue,
-            directions,
+            busy_until,
+            sent: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
             datagrams: 0,
         })))
@@ -77,7 +80,17 @@ impl Wire {
 
     /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
     pub(super) fn sent(&self, to_far: bool) -> u64 {
-        lock(&self.0).directions[usize::from(to_far)].1
+        lock(&self.0)
+            .sent
+            .iter()
+            .filter(|((direction, _), _)| *direction == to_far)
+            .map(|(_, bytes)| bytes)
+            .sum()
+    }
+
+    /// Returns the part of those bytes that belongs to one near host.
+    pub(super) fn sent_of(&self, to_far: bool, near: IpAddr) -> u64 {
+        lock(&self.0).sent.get(&(to_far, near)).copied().unwrap_or_default()
     }
 }
 
@@ -85,8 +98,7 @@ impl State {
     /// Returns when a packet arrives on the other side, unless it is dropped.
     fn cross(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
         let (now, time_of) = (Instant::now(), |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits));
-        let (busy_until, sent) = &mut self.directions[usize::from(to_far)];
-        *sent += bytes;
+        let busy_until = &mut self.busy_until[usize::from(to_far)];
         if bytes > MTU || *busy_until > now + time_of(QUEUE_BYTES) + self.queue {
             return None;
         }
@@ -106,6 +118,8 @@ impl AsyncUdpSocket for Socket {
         let due = if is_far(to) == is_far(self.address) {
             Some(Instant::now())
         } else {
+            let near = if is_far(to) { self.address } else { to };
+            *state.sent.entry((is_far(to), near.ip())).or_default() += bytes;
             state.cross(is_far(to), bytes)
         };
         if let Some((due, mailbox)) = due.zip(state.mailboxes.get_mut(&to)) {

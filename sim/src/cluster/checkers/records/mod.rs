@@ -37,6 +37,7 @@ mod backup;
 mod loss;
 mod moves;
 mod restored;
+mod retries;
 mod starts;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
@@ -413,6 +414,7 @@ impl Records {
                 continue;
             }
             self.judge_leader(node, id, now.leads)?;
+            now.leads.map_or(Ok(()), |epoch| self.judge_retries(node, id, epoch, replicas))?;
             let topic = metadata.topic(id.topic);
             if let Some(topic) = topic {
                 self.retained.knows(id.topic, topic.version, topic.spec.retention);

@@ -1,0 +1,37 @@
+//! (Ours) Each leader can detect the retry of a committed batch, even if that batch was deleted.
+//!
+//! A duplicate needs a lost acknowledgment, a deletion and a restart within one timeout. This rule needs only the last two.
+
+use rivven_cluster::id::{LeaderEpoch, PartitionId};
+use rivven_cluster::partition::replica::io::Stamp;
+use rivven_cluster::partition::replicas::Replicas;
+
+use super::{Records, Verdict, violation};
+
+impl Records {
+    /// Checks that a new leader remembers the batches of earlier epochs that their producers may still retry.
+    pub(super) fn judge_retries(
+        &self,
+        node: u64,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+        replicas: &Replicas,
+    ) -> Verdict {
+        let is_new = self.leads.get(&(node, id)) != Some(&epoch);
+        let Some((now, committed)) = self.now.zip(self.committed.get(&id)).filter(|_| is_new) else {
+            return Ok(());
+        };
+        let may_be_retried = |stamp: &Stamp| {
+            let sent = self.sent.get(&(id, stamp.producer, stamp.sequence));
+            sent.is_some_and(|sent| now < *sent + self.retries_within)
+        };
+        for (first, (batch, _)) in committed.batches.iter().filter(|(_, (_, since))| *since < epoch) {
+            if batch.stamp.filter(may_be_retried).is_some_and(|stamp| !replicas.remembers(id, stamp)) {
+                return violation(format!(
+                    "node {node} leads {id}, and would write the batch at {first} again"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

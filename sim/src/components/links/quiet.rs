@@ -1,0 +1,101 @@
+//! A quiet topic on node 1, whose records must not wait for the backlog of the transfer.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use rivven_cluster::client::{ProducerSettings, StartAt};
+use rivven_cluster::id::Offset;
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::{Consumer, PartitionManager, Producer};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::case::{BATCH_BYTES, Case, Transfer};
+use super::cluster::{self, Cluster, address, manager};
+use super::neighbors::TOPIC;
+use super::wire::Wire;
+
+/// Starts the producers and consumers of the topic.
+pub(super) async fn start(cluster: &Cluster, far: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
+    let (quiet, near) = (Quiet { case, wire: cluster.wire.clone() }, manager(cluster.near_client()).await);
+    let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far))]);
+    if case.transfer == Transfer::Consume {
+        tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far)));
+    }
+    // The large record crosses the link once, in the direction of the transfer.
+    let (writer, reader) = if case.transfer == Transfer::Produce { (far, near) } else { (near, far) };
+    tasks.spawn(quiet.pass_large_record(writer, reader));
+    tasks
+}
+
+#[derive(Clone)]
+struct Quiet {
+    case: Case,
+    wire: Wire,
+}
+
+impl Quiet {
+    /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
+    fn sent_beside(&self) -> u64 {
+        self.wire.sent_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
+    }
+
+    /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
+    /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
+    async fn promptly(&self, what: &str, bytes: u64, call: impl Future<Output = ()>) {
+        let (began, before) = (Instant::now(), self.sent_beside());
+        call.await;
+        let (took, beside) = (began.elapsed(), self.sent_beside() - before);
+        let on_link = self.case.time_of((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + beside);
+        let limit = Duration::from_millis(350) + self.case.round_trip * 3 + on_link;
+        assert!(
+            took <= limit,
+            "a record of {bytes} bytes is {what} in {took:?}, not in {limit:?}, beside {beside} bytes of node 2"
+        );
+    }
+
+    async fn exchange_small_records(self, partitions: Arc<PartitionManager>) {
+        let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
+        let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Offset(Offset::default()));
+        loop {
+            sleep(Duration::from_millis(300)).await;
+            self.promptly("written", 0, write(&producer, 0, 0)).await;
+            self.promptly("read", 0, read(&mut consumer)).await;
+        }
+    }
+
+    /// Passes a small and then a large record to a consumer at the end of its partition.
+    async fn pass_large_record(self, writer: Arc<PartitionManager>, reader: Arc<PartitionManager>) {
+        let producer = Producer::new(writer, TOPIC, ProducerSettings::default());
+        let mut consumer = Consumer::new(reader, TOPIC, 1, StartAt::Offset(Offset::default()));
+        timeout(self.first_round(), read(&mut consumer)).await.expect_err("the partition is empty");
+        for bytes in [100, BATCH_BYTES] {
+            let passing = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
+            self.promptly("written and read", bytes, passing).await;
+        }
+    }
+
+    /// Deletes in a partition of the transfer, when its first batch has been read.
+    async fn delete_in_backlog(self, partitions: Arc<PartitionManager>) {
+        sleep(self.first_round()).await;
+        let mut consumer = Consumer::new(partitions, cluster::TOPIC, 0, StartAt::Earliest);
+        let deletion =
+            async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
+        self.promptly("deleted", 0, deletion).await;
+    }
+
+    /// Returns a time in which each busy partition has had its first batch.
+    fn first_round(&self) -> Duration {
+        self.case.time_of(self.case.first_round() * 3 / 2) + self.case.round_trip * 10
+    }
+}
+
+async fn write(producer: &Producer, partition: u32, bytes: u64) {
+    let record = Record { key: None, value: vec![7; to_usize(bytes)].into() };
+    producer.send_to(partition, record).await.expect("a quiet topic takes a record");
+}
+
+async fn read(consumer: &mut Consumer) {
+    while consumer.next().await.expect("a quiet topic can be read").is_empty() {}
+}
