@@ -122,6 +122,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         }
     }
 
+    /// Gives back bytes of an item that a flow has not got, unless it has another one that waits.
+    pub(crate) fn refund(&mut self, flow: F, bytes: usize) {
+        if let Some(end) = self.ends.get_mut(&flow).filter(|_| bytes > 0 && !self.waiting.contains_key(&flow))
+        {
+            self.by_end.remove(&(*end, flow));
+            *end = end.saturating_sub(to_u64(bytes));
+            self.by_end.insert((*end, flow));
+        }
+    }
+
     /// Postpones the end of a flow, and returns it.
     fn extend(&mut self, flow: F, bytes: u64) -> u64 {
         let before = self.ends.get(&flow).copied().unwrap_or_default();
@@ -178,8 +188,10 @@ mod tests {
             queue.push(flow, 256_000, flow);
         }
         (0..70).for_each(|_| _ = queue.pop());
-        queue.push(99, 100, 99);
+        // A small item comes first, whose size was overestimated.
+        queue.push(99, 500_000, 99);
         assert_eq!(queue.pop(), Some(99));
+        queue.refund(99, 499_900);
         let mut overtaken_by = || {
             queue.push(99, 1_000_000, 99);
             core::iter::from_fn(|| queue.pop()).take_while(|flow| *flow != 99).count()

@@ -200,6 +200,7 @@ impl Mailboxes {
         }
         let bytes = bytes_of(&answer);
         mailbox.queued.charge(asked.partition, bytes.saturating_sub(asked.expected));
+        mailbox.queued.refund(asked.partition, asked.expected.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
         mailbox.ready.push_back((asked.tag, answer));
         None

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rivven_cluster::client::{GroupConsumer, GroupFailure, GroupOptions, GroupPositions, RecordPosition};
 use rivven_cluster::id::Offset;
-use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::replicas::io::PartitionRequestError;
 use rivven_cluster::quic::{
     ConsumeFailure, Consumer, NewTopic, PartitionError, PartitionManager, Producer, ProducerSettings,
@@ -61,6 +61,33 @@ async fn position_in_a_deleted_topic_deletes_nothing_from_its_successor() {
         assert_eq!(resumed.delete_before(position.offset()).await, Ok(position.offset()));
         assert_eq!(resumed.position(), Some(&position));
         assert_eq!(partitions.delete_records(TOPIC, &position).await, Ok(position.offset()));
+    }
+    nodes.shutdown().await.expect("they stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_takes_nothing_that_it_knew_of_a_deleted_topic_to_its_successor() {
+    let (nodes, partitions) = cluster().await;
+    create(&partitions).await;
+    let (mut at_end, _) = read_all(&partitions).await;
+    let mut unread = Consumer::new(partitions.clone(), TOPIC, 0, StartAt::Earliest);
+    unread.offsets().await.expect("the leader answers");
+    partitions.delete_topic(TOPIC).await.expect("it is deleted");
+
+    // The second batch spans the end of the old log.
+    partitions.create_topic(NewTopic::new(TOPIC, 1)).await.expect("it is created");
+    let producer = Producer::new(partitions.clone(), TOPIC, ProducerSettings::default());
+    for count in [2, 10] {
+        producer.send_batch(0, OpaqueBatch::new(1, count, vec![0])).await.expect("it is written");
+    }
+    let mut deleting = Consumer::new(partitions.clone(), TOPIC, 0, StartAt::Earliest);
+    assert_eq!(deleting.delete_before(Offset::new(2)).await, Ok(Offset::new(2)));
+
+    at_end.seek(StartAt::Earliest);
+    assert!(unread.next_batches(Duration::ZERO).await.is_err() && unread.skip_to_valid().is_some());
+    for mut consumer in [at_end, unread] {
+        let batches = consumer.next_batches(Duration::ZERO).await.expect("the records are there");
+        assert_eq!(Vec::from_iter(batches.iter().map(|batch| batch.first)), [Offset::new(2)]);
     }
     nodes.shutdown().await.expect("they stop");
 }

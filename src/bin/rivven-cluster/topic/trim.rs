@@ -23,8 +23,13 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
     let start = match consumer.delete_before(Offset::new(before)).await {
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
             let next = after_damage(&mut consumer, before).await?;
+            let caution = if next.saturating_sub(before) > STEP_DIVISOR {
+                "; a few intact batches may lie before it, and the leader's log names the end of each damaged one"
+            } else {
+                ""
+            };
             return Err(Failure(format!(
-                "offset {before} is in a damaged batch, and nothing was deleted: use `--before {next}` to delete all records up to the next intact one"
+                "offset {before} is in a damaged batch, and nothing was deleted: use `--before {next}` to delete all records before the intact ones at that offset{caution}"
             )));
         }
         Err(ConsumeFailure::TooLate(reason)) => {

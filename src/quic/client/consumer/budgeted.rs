@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use super::fetcher::Fetcher;
+use super::fetcher::{self, Fetcher};
 use super::{ConsumeFailure, Consumer};
-use crate::client::Consumed;
+use crate::client::{Consumed, Unanswered};
 use crate::partition::records;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::client::budget::{MemoryShare, Reservation};
+use crate::quic::client::leader_request::Expected;
 
 /// Time without records from its node after which a read gives up its reservation, so that it blocks no other partition.
 const STALL: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ impl Consumer {
         wait: Duration,
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.share = share.clone();
+        self.check_open().await?;
         self.stopped = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
         let mut bytes = match self.last_bytes {
@@ -55,7 +57,7 @@ impl Consumer {
     }
 
     /// Returns whether records wait for it. Before its first read, it asks the leader.
-    async fn has_backlog(&mut self) -> Result<bool, ConsumeFailure> {
+    async fn has_backlog(&self) -> Result<bool, ConsumeFailure> {
         if self.is_checked() {
             return Ok(self.reader.offset() < Some(self.high_watermark));
         }
@@ -67,12 +69,16 @@ impl Consumer {
             return Ok(true);
         }
         let own = self.reader.offset();
-        match self.ask(Question::Epoch(Consume { from: own.unwrap_or_default(), ..next })).await {
+        let question = Question::Epoch(Consume { from: own.unwrap_or_default(), ..next });
+        // The question must not tie the consumer to this topic, which may be recreated before its first read.
+        let mut request = fetcher::begin(&self.target, Expected::default(), question);
+        fetcher::wait(&self.target, &mut request).await?;
+        match request.end().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
-            Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, end })) => {
+            Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
                 Ok(own.is_none() && start < end)
             }
-            Err(late @ ConsumeFailure::TooLate(_)) => Err(late),
+            Err(late @ Unanswered::TooLate(_)) => Err(late.into()),
             // The read reports any other failure itself.
             Ok(_) | Err(_) => Ok(false),
         }

@@ -212,7 +212,7 @@ impl Consumer {
         Ok(probe.reader.checked_in())
     }
 
-    pub(super) async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
+    async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
         self.ask_in(None, question).await
     }
 

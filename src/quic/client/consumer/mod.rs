@@ -221,6 +221,7 @@ impl Consumer {
     /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
     pub fn seek(&mut self, to: StartAt) {
         self.reader = Reader::new(to);
+        self.high_watermark = Offset::default();
         self.id = None;
         self.stopped = None;
         self.fetcher = Fetcher::default();
@@ -339,6 +340,10 @@ impl Consumer {
             (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_)))) if id.is_none() => {
                 return Ok(None);
             }
+            (_, Err(Unanswered::Failed(replaced @ PartitionError::TopicReplaced(_)))) => {
+                self.stopped = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+                return Err(replaced.into());
+            }
             (_, Err(unanswered)) => return Err(unanswered.into()),
             (None, Ok(_)) => unreachable!("an answer has a route"),
         };
@@ -353,9 +358,12 @@ impl Consumer {
         }
         self.reader = reader;
         self.id = self.position().map(RecordPosition::partition).or(self.id);
-        if let Ok(Answer::Consumed { high_watermark, .. } | Answer::Offsets { high_watermark, .. }) = &answer
+        if let Ok(
+            Answer::Consumed { high_watermark: end, .. } | Answer::Offsets { high_watermark: end, .. },
+        )
+        | Err(PartitionRequestError::OutOfRange { end, .. }) = &answer
         {
-            self.high_watermark = *high_watermark;
+            self.high_watermark = *end;
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
