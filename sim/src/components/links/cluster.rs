@@ -27,6 +27,7 @@ use crate::kit::quic::clock::{SimWall, WALL};
 use crate::kit::quic::entropy::provider;
 
 pub(super) const TOPIC: &str = "records";
+pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
 /// The node on the far side of the link.
 pub(super) const FAR_NODE: u8 = 3;
 /// The host of the client, on the same side.

@@ -12,10 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
-use super::cluster::{Cluster, FAR_NODE, manager};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, manager};
 use super::quiet;
 
-pub(super) const TOPIC: &str = "neighbor";
 /// Partitions of a topic that accepts no records, and the bytes that wait for each.
 const SICK: (u32, usize) = (16, 200_000);
 /// Bytes of the backlog of a group.
@@ -28,16 +27,16 @@ impl Neighbor {
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
         let on = |partitions: u32, hosts: &[u8]| (0..partitions).map(|_| hosts.to_vec()).collect();
         match self {
-            Neighbor::Quiet => cluster.create(TOPIC, on(2, &[1]), 1).await,
+            Neighbor::Quiet => cluster.create(NEIGHBOR_TOPIC, on(2, &[1]), 1).await,
             Neighbor::OutOfSync => {
-                cluster.create(TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
+                cluster.create(NEIGHBOR_TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
                 cluster.stop(FAR_NODE).await;
                 // By then, the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
-            Neighbor::Overloaded => cluster.create(TOPIC, on(SICK.0, &[2]), 1).await,
+            Neighbor::Overloaded => cluster.create(NEIGHBOR_TOPIC, on(SICK.0, &[2]), 1).await,
             Neighbor::Stalled(count) => {
-                cluster.create(TOPIC, on(count, &[1]), 1).await;
+                cluster.create(NEIGHBOR_TOPIC, on(count, &[1]), 1).await;
                 let backlog = (count, to_usize(BACKLOG_BYTES / count));
                 write_to_each(manager(cluster.near_client()).await, backlog).join_all().await;
             }
@@ -62,7 +61,8 @@ impl Neighbor {
             Neighbor::Stalled(_) => {
                 let before = cluster.wire.sent(true);
                 let member =
-                    GroupConsumer::join(partitions, "stalled", TOPIC, GroupSettings::default()).await;
+                    GroupConsumer::join(partitions, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
+                        .await;
                 let member = member.expect("the member joins");
                 sleep(case.time_of(BUDGET_BYTES * 5 / 4) + Duration::from_secs(5) + case.round_trip * 60)
                     .await;
@@ -85,7 +85,7 @@ impl Neighbor {
 fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let (producer, value) =
-        (Arc::new(Producer::new(partitions, TOPIC, settings)), Bytes::from(vec![7; bytes]));
+        (Arc::new(Producer::new(partitions, NEIGHBOR_TOPIC, settings)), Bytes::from(vec![7; bytes]));
     let write = |number| {
         let (producer, record) = (Arc::clone(&producer), Record { key: None, value: value.clone() });
         async move { _ = producer.send_to(number, record).await.expect("a record is written or waits") }

@@ -12,8 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
-use super::cluster::{self, Cluster, address, manager};
-use super::neighbors::TOPIC;
+use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, manager};
 use super::wire::Wire;
 
 /// Starts the producers and consumers of the topic.
@@ -56,8 +55,8 @@ impl Quiet {
     }
 
     async fn exchange_small_records(self, partitions: Arc<PartitionManager>) {
-        let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
-        let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Offset(Offset::default()));
+        let producer = Producer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, ProducerSettings::default());
+        let mut consumer = Consumer::new(partitions, NEIGHBOR_TOPIC, 0, StartAt::Offset(Offset::default()));
         loop {
             sleep(Duration::from_millis(300)).await;
             self.promptly("written", 0, write(&producer, 0, 0)).await;
@@ -67,8 +66,8 @@ impl Quiet {
 
     /// Passes a small and then a large record to a consumer at the end of its partition.
     async fn pass_large_record(self, writer: Arc<PartitionManager>, reader: Arc<PartitionManager>) {
-        let producer = Producer::new(writer, TOPIC, ProducerSettings::default());
-        let mut consumer = Consumer::new(reader, TOPIC, 1, StartAt::Offset(Offset::default()));
+        let producer = Producer::new(writer, NEIGHBOR_TOPIC, ProducerSettings::default());
+        let mut consumer = Consumer::new(reader, NEIGHBOR_TOPIC, 1, StartAt::Offset(Offset::default()));
         timeout(self.first_round(), read(&mut consumer)).await.expect_err("the partition is empty");
         for bytes in [100, BATCH_BYTES] {
             let passing = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
@@ -79,7 +78,7 @@ impl Quiet {
     /// Deletes in a partition of the transfer, when its first batch has been read.
     async fn delete_in_backlog(self, partitions: Arc<PartitionManager>) {
         sleep(self.first_round()).await;
-        let mut consumer = Consumer::new(partitions, cluster::TOPIC, 0, StartAt::Earliest);
+        let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Earliest);
         let deletion =
             async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
         self.promptly("deleted", 0, deletion).await;
