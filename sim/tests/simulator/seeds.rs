@@ -343,6 +343,27 @@ fn pure_seed_2970_keeps_availability() {
     );
 }
 
+/// A leader deleted records that were still on their way to a follower. Its order to restart overtook them, so it sent the rest
+/// of the log again after each deletion.
+///
+/// Detected by `efficiency`.
+#[test]
+fn pure_seed_156_keeps_efficiency() {
+    passes(
+        r#"{"format":1,"seed":156,"world":"pure","shape":{"nodes":8,"newcomers":1,"replace_after":0,"gossip_period":200,"beat_interval":100,"relieve_after":3000,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":4,"program":"ledger","group_members":3,"stall_micros":30000,"link_kbits":2000,"record_bytes_max":12000,"has_hasty_producer":true,"tidies":true,"uses_node_machine":true,"trial":"lasting","pace":1,"is_monitored":true,"has_priorities":true,"clients":5,"election_min":461,"election_max":729,"heartbeat":83,"proposals_max":8,"append_bytes_max":200,"appends_in_flight_max":4,"snapshot_entries":300,"retained_entries":100,"snapshot_part_bytes":262144,"think":[2,22],"patience":2943,"shared_keys":2,"value_bytes_max":64,"message_micros":[50,4000],"write_micros":[50,20050],"slow_write_in":12,"slow_write":100,"store":"segments","faults_until":13755,"quorum_until":58015,"work_until":72039,"ends":87039,"ends_early":true},"faults":[{"id":1,"begins":1500,"ends":3346,"fault":{"read-errors":{"node":7}}},{"id":2,"begins":1717,"ends":2439,"fault":{"delay":{"most":121}}},{"id":3,"begins":2196,"ends":3431,"fault":{"read-errors":{"node":5}}},{"id":4,"begins":2412,"ends":3420,"fault":{"flapping":{"first":7,"second":4,"period":317}}},{"id":5,"begins":2855,"ends":3710,"fault":{"read-errors":{"node":4}}},{"id":6,"begins":3567,"ends":6482,"fault":{"clock-drift":{"node":2,"ppm":59935}}},{"id":7,"begins":4148,"ends":4399,"fault":{"read-errors":{"node":3}}},{"id":8,"begins":4311,"ends":7644,"fault":{"full-disk":{"node":5}}},{"id":9,"begins":4587,"ends":7634,"fault":{"full-disk":{"node":6}}},{"id":10,"begins":6070,"ends":7603,"fault":{"corruption":{"permille":98}}},{"id":11,"begins":6381,"ends":7176,"fault":{"flapping":{"first":5,"second":1,"period":226}}},{"id":5000,"begins":3244,"ends":7754,"fault":{"strike":{"transition":"snapshot","step":1,"victim":"node"}}},{"id":5001,"begins":2877,"ends":7754,"fault":{"strike":{"transition":"snapshot","step":3,"victim":"leader"}}},{"id":5002,"begins":2890,"ends":7754,"fault":{"strike":{"transition":"transfer","step":0,"victim":"peer"}}},{"id":5003,"begins":2802,"ends":7754,"fault":{"strike":{"transition":"transfer","step":2,"victim":"node"}}},{"id":4000,"begins":9755,"ends":58015,"fault":{"ailment":{"node":6,"what":"nat"}}},{"id":4001,"begins":12755,"ends":13655,"fault":{"hand-over":{"node":6}}}]}"#,
+    );
+}
+
+/// A large run does not check the replicas after each step. The checker missed a leader's deletion, and blamed its followers.
+///
+/// The simulator was wrong.
+#[test]
+fn pure_seed_137_keeps_complete_copies() {
+    passes(
+        r#"{"format":1,"seed":137,"world":"pure","shape":{"nodes":8,"newcomers":2,"replace_after":0,"gossip_period":0,"beat_interval":100,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":6,"group_members":3,"record_bytes_max":300,"has_hasty_producer":true,"uses_node_machine":true,"backs_up":true,"trial":"graceful","is_monitored":true,"has_embedder":true,"knobs":{"map-chunk":5,"command-batch-bytes":160,"compared-bytes":426,"metadata-history":4,"partitions-per-step":1,"plan-part":1,"group-positions":3},"clients":2,"election_min":321,"election_max":613,"heartbeat":85,"proposals_max":2,"append_bytes_max":524288,"appends_in_flight_max":4,"snapshot_entries":100000,"retained_entries":100,"snapshot_part_bytes":262144,"think":[0,20],"patience":1676,"shared_keys":3,"value_bytes_max":1000,"message_micros":[50,1500],"write_micros":[500,20500],"slow_write_in":47,"slow_write":10,"store":"segments","faults_until":4000,"quorum_until":94000,"work_until":103331,"ends":118331,"ends_early":true},"faults":[{"id":4000,"begins":4000,"ends":4001,"fault":{"scale-down":{"node":3}}},{"id":4001,"begins":5024,"ends":5524,"fault":{"hand-over":{"node":3}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

@@ -69,15 +69,20 @@ impl Replicas {
             return WindowProgress::Ended;
         }
         let fetched = hosted.replica.serve(now, from, fetch);
+        let takes_records = match fetched.answer {
+            Answer::Matches { .. } => true,
+            // The records may have been deleted since they were sent. A restart would overtake them, and waste them.
+            Answer::OutOfRange { start } => fetch.at < start,
+            Answer::Diverges { .. } | Answer::Refused(_) => false,
+        };
         let mut flight = WindowProgress::Ended;
+        if takes_records {
+            let is_strict = !hosted.replica.view().supports(from, EXCHANGES);
+            flight = self.windows.note_fetch(now, from, id, fetch, is_strict);
+        }
         match fetched.answer {
-            Answer::Matches { .. } => {
-                let is_strict = !hosted.replica.view().supports(from, EXCHANGES);
-                flight = self.windows.note_fetch(now, from, id, fetch, is_strict);
-                if flight == WindowProgress::Ended {
-                    hosted.park(from, fetch);
-                }
-            }
+            _ if flight != WindowProgress::Ended => {}
+            Answer::Matches { .. } => hosted.park(from, fetch),
             // It may be a late one of an earlier epoch or session, and says nothing about the present ones.
             Answer::Refused(_) => self.send_deliveries(from, vec![without_records(id, fetched)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {

@@ -158,7 +158,7 @@ impl Windows {
         follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
     }
 
-    /// Handles a fetch that matches the log. A follower that `is_strict` ignores the responses to its earlier fetches.
+    /// Handles a fetch that records in flight may continue. A follower that `is_strict` ignores the responses to its earlier fetches.
     pub(super) fn note_fetch(
         &mut self,
         now: Instant,

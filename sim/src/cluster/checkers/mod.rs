@@ -1139,6 +1139,13 @@ impl Checkers {
         }
     }
 
+    /// Notes the deletions of `node`, in a step after which its replicas are not checked.
+    pub fn deletes(&mut self, node: u64, replicas: Option<&Replicas>) {
+        if let Some(replicas) = replicas.filter(|_| !self.clusters.is_elsewhere(node)) {
+            self.records.note_starts(node, replicas);
+        }
+    }
+
     /// Checks the replicas of a node of an earlier release, which shows only these states.
     pub fn shows_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
         if !self.clusters.is_elsewhere(node) {

@@ -409,7 +409,7 @@ impl Records {
                 start: log.start,
                 min_in_sync: view.min_in_sync,
             };
-            self.note_start(node, id, now);
+            self.note_start(node, id, replica);
             if !self.follows_baseline(node, id, replica) || !self.has_changed(node, id, now) {
                 continue;
             }

@@ -1,21 +1,29 @@
 //! (Ours) The start of a log is replicated like its end: an acknowledged deletion stays, and only a leader deletes.
 
 use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::partition::replica::Replica;
+use rivven_cluster::partition::replicas::Replicas;
 
-use super::{Records, ReplicaState, Starts};
+use super::{Records, Starts};
 
 impl Records {
-    /// Notes the start of a replica that leads, or has led until this step. It reports that start before it has written it.
-    pub(super) fn note_start(&mut self, node: u64, id: PartitionId, now: ReplicaState) {
-        let led = now.leads.or(self.leads.get(&(node, id)).copied());
+    /// Notes the starts of the replicas that lead, or have led until this step. They report a start before they have written it.
+    pub fn note_starts(&mut self, node: u64, replicas: &Replicas) {
+        for (id, replica) in replicas.iter().filter(|(_, replica)| replica.log().start > Offset::default()) {
+            self.note_start(node, id, replica);
+        }
+    }
+
+    pub(super) fn note_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
+        let (led, start) = (replica.leads().or(self.leads.get(&(node, id)).copied()), replica.log().start);
         if led.is_none() {
             return;
         }
         let trimmed = self.trimmed.entry(id).or_default();
-        *trimmed = now.start.max(*trimmed);
+        *trimmed = start.max(*trimmed);
         if self.baselines.get(&id).is_none_or(|baseline| led >= Some(*baseline)) {
             let starts = self.starts.entry(id).or_default();
-            starts.ordered = now.start.max(starts.ordered);
+            starts.ordered = start.max(starts.ordered);
         }
     }
 

@@ -112,6 +112,8 @@ impl<A: Application> World<A> {
         self.checkers.gossips(id, machine.gossip());
         if looks_at_all {
             self.checkers.replicates(id, machine.replicas(), machine.metadata());
+        } else {
+            self.checkers.deletes(id, machine.replicas());
         }
         if looks_at_all && self.checkers.knows(id, machine.metadata()) {
             self.marks.observe_metadata(machine.metadata());
