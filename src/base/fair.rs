@@ -4,7 +4,7 @@
 //! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
 //! waits (Goyal, Vin and Cheng, 1996). The items of one flow keep their order.
 //!
-//! A flow that has used at most a few KiB more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
+//! A flow that has used at most 16 KiB more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
 //! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
 
 use core::ops::Range;

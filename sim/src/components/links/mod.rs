@@ -19,7 +19,7 @@
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
-//! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms, 3 round trips, and the time of twice itself, 768 KiB and the other connection's bytes |
+//! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms, 3 round trips, and the time of these bytes: twice its own and 768 KiB, plus 10%, and those of the other connection |
 //! | Partitions that accept no records cost next to nothing. | within the limits above |
 //! | The records that a stalled member of a group receives. | less than the manager's budget |
 

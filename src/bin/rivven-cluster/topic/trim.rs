@@ -10,7 +10,7 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use crate::access::Access;
 use crate::output::Failure;
 
-/// Fraction of the damaged records so far, as a divisor, that the search for their end skips in one step.
+/// The search for the end of damage steps by the number of damaged records so far, divided by this.
 const STEP_DIVISOR: u64 = 16;
 
 pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {

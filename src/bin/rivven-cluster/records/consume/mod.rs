@@ -256,7 +256,7 @@ async fn check_start(
 struct Reader {
     consumer: Consumer,
     number: u32,
-    /// Where it starts, until it has. `None` if it continues at a stored position or its partition was added.
+    /// The value of `--from`. `None` after the first read, with a stored position, and for a partition that was added.
     from: Option<StartAt>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
