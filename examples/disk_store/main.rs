@@ -6,6 +6,7 @@
 //! disk_store DIR run                                  runs the node
 //! disk_store DIR put KEY VALUE | add KEY N | get KEY  asks its cluster
 //! disk_store DIR backup FILE | restore FILE | verify  while the node is stopped
+//! disk_store DIR compact                              returns the space of deleted data, while the node is stopped
 //! ```
 //!
 //! `rivven-cluster backup` backs up the running cluster, including the database.
@@ -30,8 +31,7 @@ use self::store::{Command, Store};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str =
-    "usage: disk_store DIR run | put KEY VALUE | add KEY N | get KEY | backup FILE | restore FILE | verify";
+const USAGE: &str = "usage: disk_store DIR run | put KEY VALUE | add KEY N | get KEY | backup FILE | restore FILE | verify | compact";
 
 /// Opens the database. redb compares its checksums only on request.
 fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
@@ -41,7 +41,7 @@ fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
     if checks && !database.check_integrity()? {
         return Err(format!("{} was damaged, and redb has rolled it back", path.display()).into());
     }
-    Ok(Stored::open(Store::new(database)?)?)
+    Ok(Stored::open(Store::new(database)?)?.directory(directory))
 }
 
 async fn run(file: NodeFile, state: Stored) -> DatabaseResult<()> {
@@ -83,8 +83,13 @@ async fn carry_out(arguments: &[&str]) -> DatabaseResult<Bytes> {
                 .into()
         }
         ["verify"] => {
-            format!("no damage found in {} bytes of rows", file.verify_database(open(directory, true)?)?)
+            let state = open(directory, true)?;
+            let index = state.last_index();
+            format!("no damage found in {} bytes of rows, up to index {index}", file.verify_database(state)?)
                 .into()
+        }
+        ["compact"] => {
+            redb::Database::open(directory.join("state.redb"))?.compact().map(|_| "compacted".into())?
         }
         _ => return Err(USAGE.into()),
     })

@@ -70,6 +70,8 @@ pub enum Knob {
     ExchangeQuestions,
     /// Bytes of records that the consumers of a manager hold for the application.
     ReadAheadBytes,
+    /// Bytes of calls that any reader of a state on disk may retain.
+    ReaderBytes,
 }
 
 impl Knob {

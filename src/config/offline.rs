@@ -77,9 +77,9 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the node is running, if `out` exists, or if the database does not have the node's state.
+    /// [`OfflineError`] if the node is running, if `out` exists, or if the database has no whole state of this node.
     pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
-        let (mut storage, owner) = self.look()?;
+        let (mut storage, owner) = self.look(&machine)?;
         let written = place_of(out).and_then(|(folder, name)| {
             back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
         });
@@ -94,15 +94,15 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, or if one of its members still answers.
-    /// A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
+    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, if `machine` cannot load it, or if one of
+    /// its members still answers. A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
-    pub fn restore(&self, machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
+    pub fn restore(&self, mut machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
         let open =
             || Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?));
         open()?.verify()?;
-        self.restore_backup(machine.stored().into_iter().fold(open()?, Backup::with_database))
+        self.restore_backup(open()?.for_machine(&mut machine)?)
     }
 
     /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
@@ -194,9 +194,9 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node would have to fetch its state.
+    /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node could not continue alone.
     pub fn verify_database(&self, mut machine: impl StateMachine) -> Result<u64, OfflineError> {
-        Ok(verify_database(&self.look()?.0.recover()?, &mut machine)?)
+        Ok(verify_database(&self.look(&machine)?.0.recover()?, &mut machine)?)
     }
 
     fn owner(&self) -> Result<Owner, NodeFileError> {
@@ -204,7 +204,10 @@ impl NodeFile {
         Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
     }
 
-    fn look(&self) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
+    fn look(
+        &self,
+        machine: &impl StateMachine,
+    ) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
         let (owner, folder) = (self.owner()?, SystemFolder::look(&self.runnable.data_dir)?);
         if is_being_quarantined(&folder)? {
             let reason = "its quarantine is unfinished; start the node to finish it".to_owned();
@@ -213,6 +216,9 @@ impl NodeFile {
             );
         }
         check_restored(&folder)?;
+        if let Some(stored) = machine.stored() {
+            stored.default_to(&self.runnable.data_dir);
+        }
         Ok((SegmentStorage::resume(folder, &owner, 0, |_| {})?, owner))
     }
 }

@@ -46,7 +46,7 @@ impl NodeFolder {
     ///
     /// The directory may be empty, fresh from [`found`](Self::found), or without its data. It receives a copy of the CA, and
     /// certificates for the node, an operator and a client. An existing configuration file keeps its other settings, and files that
-    /// are replaced are kept in a directory `earlier-N`. For a state on disk, call [`Backup::with_database`]
+    /// are replaced are kept in a directory `earlier-N`. With your own state machine, call [`Backup::for_machine`]
     /// first.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use crate::raft::{Membership, Role, SoftState};
 use crate::swim;
 
 /// Logs an event of `node`.
+#[expect(clippy::too_many_lines, reason = "a table with one message for each event")]
 pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &AuditLog) {
     let term = node.standing().map(|standing| standing.term.value());
     let _inside = tracing::error_span!("raft", term).entered();
@@ -70,6 +71,16 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         Event::QueryFailed { reason } => {
             tracing::error!(?reason, "a query was rejected, because the database failed")
         }
+        Event::DatabaseUnreadable { reader, reason } => {
+            tracing::error!(?reason, "the database could not be read for {reader}")
+        }
+        Event::ReaderDropped { reader } => tracing::warn!(
+            "{reader} was ended, because too much was written meanwhile; check its speed and the free disk space"
+        ),
+        Event::DatabaseAdopted { rows, snapshot } => tracing::warn!(
+            "this node was catching up to index {snapshot}, and continues with its database at index {rows}; later changes \
+             of the database are lost"
+        ),
         Event::Resigning { to, unfitness } => resignation(*to, *unfitness),
         Event::MessageDenied { from } => audit.message_denied(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),

@@ -182,6 +182,11 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     gauge!("rivven_topics").set(float(node.metadata().topics().count()));
     gauge!("rivven_partitions").set(float(node.metadata().partitions()));
     gauge!("rivven_partitions_leaderless").set(float(node.metadata().leaderless_count()));
+    let usage = health.database.unwrap_or_default();
+    gauge!("rivven_database_free_bytes").set(large(usage.free_bytes.unwrap_or_default()));
+    gauge!("rivven_database_journal_bytes").set(large(usage.journal_bytes));
+    gauge!("rivven_database_retained_bytes").set(large(usage.retained_bytes));
+    totals.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
     if let Some(replicas) = node.replicas() {
         export_replicas(replicas, node.metadata());
     }

@@ -226,6 +226,7 @@ impl<S: StateMachine> Node<S> {
         let formation = start_formation(&config, founding, durable.standing, seed, now)?;
         let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
         let database = state_machine.stored().map(|stored| stored.handle().clone());
+        database.as_ref().map_or(Ok(()), |database| database.check_directory())?;
         if formation.is_founding() && !config.peers.is_empty() {
             state.binary_versions.note_initial_state(&state_machine)?;
         }
@@ -401,8 +402,8 @@ impl<S: StateMachine> Node<S> {
         self.review_leadership();
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
-            let other_cluster = self.state.lineages.problem(&self.cx);
-            self.state.diagnosis.review(&mut self.cx, ready, other_cluster);
+            let others = [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];
+            self.state.diagnosis.review(&mut self.cx, ready, others.into_iter().flatten());
         }
         self.consider_snapshot();
         self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_ref());

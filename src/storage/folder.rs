@@ -182,7 +182,9 @@ impl SystemFolder {
     }
 
     /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
-    pub(super) fn of_others(path: &Path) -> SystemFolder {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_others(path: &Path) -> SystemFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         SystemFolder {
             path: path.to_owned(),

@@ -3,6 +3,7 @@
 //! The public items are exported from `driver`.
 
 pub mod backup;
+mod database_directory;
 mod dsync;
 pub(crate) mod folder;
 pub(crate) mod quarantine;

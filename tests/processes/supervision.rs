@@ -250,6 +250,7 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenDiskHung", "rivven_problems{kind=\"disk_hung\"}", "1x60"),
     ("RivvenPeerUnreachable", "rivven_problems{kind=\"unanswered\"}", "1x60"),
     ("RivvenGossipBlocked", "rivven_problems{kind=\"gossip_blocked\"}", "1x60"),
+    ("RivvenDatabaseUnreadable", "rivven_problems{kind=\"database_unreadable\"}", "1x60"),
     ("RivvenNodeBehind", "rivven_problems{kind=\"follower_behind\"}", "1x60"),
     ("RivvenOtherCluster", "rivven_problems{kind=\"other_cluster\"}", "1x60"),
     ("RivvenMemberSuspended", "rivven_problems{kind=\"suspended\"}", "1x60"),

@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
     #[arg(long, value_name = "KIND")]
     only: Vec<FaultKind>,
+    /// Run only seeds whose state is in a database.
+    #[arg(long)]
+    on_disk: bool,
     /// Do not check this invariant; may be repeated.
     #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
@@ -74,12 +77,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         world: arguments.world,
         from: arguments.from,
         // Skipped seeds do not count.
-        seeds: arguments.seeds.saturating_mul(if arguments.only.is_empty() { 1 } else { 1000 }),
+        seeds: arguments.seeds.saturating_mul(if arguments.only.is_empty() && !arguments.on_disk {
+            1
+        } else {
+            1000
+        }),
         shard: (1, 1),
         jobs: arguments.jobs.unwrap_or_else(processors),
         without: arguments.without.iter().copied().collect::<BTreeSet<_>>(),
         only: arguments.only.iter().copied().collect::<BTreeSet<_>>(),
         ignored: arguments.ignore.iter().copied().collect::<BTreeSet<_>>(),
+        only_on_disk: arguments.on_disk,
         stops_at_violation: true,
         has_hashes: false,
     };

@@ -44,6 +44,9 @@ pub struct Arguments {
     /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
     #[arg(long, value_name = "KIND")]
     only: Vec<FaultKind>,
+    /// Run only seeds whose state is in a database.
+    #[arg(long)]
+    on_disk: bool,
     /// Print the trace hash of each seed.
     #[arg(long)]
     hashes: bool,
@@ -59,6 +62,7 @@ impl Arguments {
     /// Returns the arguments of a short sweep, which runs if no command is given.
     pub fn short() -> Arguments {
         Arguments {
+            on_disk: false,
             seeds: 100,
             from: 1,
             world: WorldKind::Pure,
@@ -91,6 +95,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         without,
         only: arguments.only.iter().copied().collect(),
         ignored: arguments.ignore.iter().copied().collect(),
+        only_on_disk: arguments.on_disk,
         stops_at_violation: false,
         has_hashes: arguments.hashes,
     };

@@ -42,6 +42,7 @@ fn hashes(world: WorldKind, seeds: u64) -> Vec<(u64, u64)> {
         without: BTreeSet::new(),
         only: BTreeSet::new(),
         ignored: BTreeSet::new(),
+        only_on_disk: false,
         stops_at_violation: false,
         has_hashes: true,
     };

@@ -29,14 +29,17 @@ pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::decoder::{Encoding, Verified};
 pub(crate) use self::panics::{CallError, catch_panic};
-pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
+pub use self::stored::{
+    CopyMethod, Database, DatabaseError, DatabaseReader, DatabaseResult, DatabaseUsage, Deadline,
+    JournalChange, ReceivedFile, StateGap, Stored, View,
+};
 use crate::application::access::Denial;
 use crate::application::access::{Authorizer, Principal};
 #[doc(no_inline)]
 pub use crate::application::history::History;
 pub use crate::application::rules::{OtherRules, Rules, RulesInForce};
 #[doc(inline)]
-pub use crate::application::typed::{Replicated, SnapshotFormat, Typed};
+pub use crate::application::typed::{DatabaseApi, OnDatabase, Replicated, SnapshotFormat, Typed};
 use crate::base::id::LogIndex;
 #[doc(no_inline)]
 pub use crate::base::shared_map::SharedMap;

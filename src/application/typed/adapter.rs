@@ -8,7 +8,7 @@ use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED};
 use super::format::is_cbor;
 use super::{Replicated, SnapshotFormat, depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
-use crate::application::kv::{command_of_own, query_of_own};
+use crate::application::kv::command_of_own;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Verified,
 };
@@ -115,9 +115,7 @@ impl<T: Replicated> Typed<T> {
 
     fn apply_decoded(&mut self, context: &Context, command: Option<T::Command>) -> Result<Bytes, ApplyError> {
         let Some(command) = command else { return Ok(encode(&CommandResult::<()>::Malformed)) };
-        let answer = codec::try_encode(&CommandResult::Answer(self.state.try_apply(context, command)?));
-        Ok(answer
-            .map_or_else(|error| encode(&CommandResult::<()>::Unencodable(error.to_string())), Bytes::from))
+        Ok(CommandResult::Answer(self.state.try_apply(context, command)?).encode())
     }
 
     fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
@@ -125,14 +123,13 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn decode_query_of(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
-        encoding::decode_query(query_of_own(query).unwrap_or(query), T::max_depth(version))
+        encoding::decode_query(query, T::max_depth(version))
     }
 
     fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
         let decode = || {
-            let command = command_of_own(command).unwrap_or(command).strip_prefix(&[TYPED])?;
-            let (_, used) = codec::decode_prefix::<u16>(command).ok()?;
-            encoding::decode_exactly(&command[used..], T::max_depth(permissions.version)).ok()
+            encoding::decode_exactly(encoding::split_command(command)?.1, T::max_depth(permissions.version))
+                .ok()
         };
         T::authorize_command(permissions, &decode().ok_or_else(undecodable)?)
     }
@@ -215,8 +212,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
             Some((query, Some(Mode::Watch))) if self.state.waits(&query) => QueryResult::Waits,
             Some((query, Some(_))) => QueryResult::Reply(self.state.query_in(context, query)),
         };
-        let reply = codec::try_encode(&replied);
-        reply.map_or_else(|error| encode(&QueryResult::<()>::Unencodable(error.to_string())), Bytes::from)
+        replied.encode()
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {

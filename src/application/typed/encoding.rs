@@ -13,11 +13,48 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Replicated, depth};
-use crate::application::kv::{own_command, own_query};
+use crate::application::kv::{command_of_own, own_command, own_query, query_of_own};
+use crate::application::state_machine::Rules;
 use crate::base::codec::{self, CodecError};
 
 /// First byte of a typed command. A command without it was written for a byte-level state machine.
 pub(super) const TYPED: u8 = 0xfd;
+/// Default limit on the nesting of a command or a query.
+pub(super) const DEPTH_MAX: usize = 1024;
+
+/// What a typed client needs to know of a [`Replicated`] state or a database. Other crates cannot name this trait.
+pub trait Messages {
+    type Command: DeserializeOwned + Serialize;
+    type Answer: DeserializeOwned + Serialize;
+    type Query: DeserializeOwned + Serialize;
+    type Reply: DeserializeOwned + Serialize;
+
+    fn supported() -> Rules;
+
+    fn version_for(command: &Self::Command) -> u16;
+
+    /// Returns the limit on the nesting under the latest version.
+    fn depth_max() -> usize;
+}
+
+impl<T: Replicated> Messages for T {
+    type Command = T::Command;
+    type Answer = T::Answer;
+    type Query = T::Query;
+    type Reply = T::Reply;
+
+    fn supported() -> Rules {
+        T::rules()
+    }
+
+    fn version_for(command: &T::Command) -> u16 {
+        T::needs(command)
+    }
+
+    fn depth_max() -> usize {
+        T::max_depth(*T::rules().versions().end())
+    }
+}
 
 /// Result of a typed command.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -32,6 +69,13 @@ pub(crate) enum CommandResult<A> {
     NoMachine,
     /// The command was applied, but its answer cannot be encoded, for this reason.
     Unencodable(String),
+}
+
+impl<A: Serialize> CommandResult<A> {
+    pub(super) fn encode(&self) -> Bytes {
+        let failure = |error: CodecError| codec::encode(&CommandResult::<()>::Unencodable(error.to_string()));
+        codec::try_encode(self).unwrap_or_else(failure).into()
+    }
 }
 
 /// What a query does if it has nothing to report.
@@ -58,13 +102,20 @@ pub(crate) enum QueryResult<R> {
     Unencodable(String),
 }
 
+impl<R: Serialize> QueryResult<R> {
+    pub(super) fn encode(&self) -> Bytes {
+        let failure = |error: CodecError| codec::encode(&QueryResult::<()>::Unencodable(error.to_string()));
+        codec::try_encode(self).unwrap_or_else(failure).into()
+    }
+}
+
 /// Encodes a command.
-pub(crate) fn command<T: Replicated>(command: &T::Command) -> Result<Bytes, CodecError> {
-    Ok(own_command(&codec::try_encode(&(TYPED, T::needs(command), command))?))
+pub(crate) fn command<T: Messages>(command: &T::Command) -> Result<Bytes, CodecError> {
+    Ok(own_command(&codec::try_encode(&(TYPED, T::version_for(command), command))?))
 }
 
 /// Encodes a query.
-pub(crate) fn query<T: Replicated>(query: &T::Query, mode: Option<Mode>) -> Result<Bytes, CodecError> {
+pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result<Bytes, CodecError> {
     let encoded = match mode {
         Some(mode) => codec::try_encode(&(query, mode)),
         None => codec::try_encode(query),
@@ -72,9 +123,16 @@ pub(crate) fn query<T: Replicated>(query: &T::Query, mode: Option<Mode>) -> Resu
     Ok(own_query(&encoded?))
 }
 
-/// Decodes a query without its prefix.
+/// Returns the version that a typed command needs, and its encoded value. `WithMap` may have removed its prefix.
+pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
+    let command = command_of_own(bytes).unwrap_or(bytes).strip_prefix(&[TYPED])?;
+    let (needs, used) = codec::decode_prefix(command).ok()?;
+    Some((needs, &command[used..]))
+}
+
+/// Decodes a query, with or without its prefix.
 pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth: usize) -> Option<(Q, Option<Mode>)> {
-    let (query, rest) = depth::decode(bytes, depth).ok()?;
+    let (query, rest) = depth::decode(query_of_own(bytes).unwrap_or(bytes), depth).ok()?;
     Some((query, if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) }))
 }
 

@@ -1,6 +1,7 @@
 //! [`Replicated`]: a state machine whose commands, queries and state are Rust types.
 
 mod adapter;
+mod database_api;
 mod depth;
 mod digest;
 pub(crate) mod encoding;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::adapter::Typed;
+pub use self::database_api::{DatabaseApi, OnDatabase};
 pub use self::format::SnapshotFormat;
 use crate::application::access::{Denial, Permissions};
 use crate::application::state_machine::{ApplyError, Context, QueryContext, RestoreError, Rules};
@@ -144,7 +146,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// commands from feature level 5 on, and changing it needs a new version. The default is 1,024.
     #[must_use]
     fn max_depth(_version: u16) -> usize {
-        1024
+        encoding::DEPTH_MAX
     }
 
     /// Answers a read-only query.

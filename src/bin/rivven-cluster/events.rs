@@ -79,6 +79,11 @@ fn describe(event: &Event) -> String {
         Event::FetchingState(gap) => format!("{gap}, so this node fetches the state from its leader"),
         Event::StateFetched { bytes } => format!("the database has the state again, after {bytes} bytes"),
         Event::QueryFailed { reason } => format!("the database failed on a query: {reason:?}"),
+        Event::DatabaseUnreadable { reader, reason, .. } => {
+            format!("the database failed on {reader}: {reason:?}")
+        }
+        Event::ReaderDropped { reader, .. } => format!("ended {reader}, which retained too much"),
+        Event::DatabaseAdopted { rows, .. } => format!("continues with its database at index {rows}"),
         Event::Problem(problem) => format!("ATTENTION: {problem}"),
         Event::ProblemEnded(problem) => format!("resolved: {problem}"),
         Event::Gossip(event) => describe_gossip(*event),

@@ -232,10 +232,17 @@ const ALERTS: &[Alert] = &[
     ),
     warning(
         "RivvenNodeBehind",
-        "rivven_problems{kind=~\"follower_behind|not_ready\"} > 0",
+        "rivven_problems{kind=~\"follower_behind|not_ready|no_room_for_state|quorum_awaits_state\"} > 0",
         "5m",
         "A node stays behind the leader, or is unready for another reason.",
         "`health` names the node and the reason.",
+    ),
+    warning(
+        "RivvenDatabaseUnreadable",
+        "rivven_problems{kind=\"database_unreadable\"} > 0",
+        "1m",
+        "The database fails on queries, transfers or the comparison of replicas.",
+        "The node's log has the error.",
     ),
     critical(
         "RivvenOtherCluster",

@@ -42,9 +42,12 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     }
     if durable.refers_to_database() {
         println!(
-            "The state is in a database. Verify it with the node's own binary first: a node that was still"
+            "The state is in a database. Verify it with the node's own binary first, and compare its last index."
         );
-        println!("fetching the state cannot continue alone.");
+        println!(
+            "LOST: if the node was catching up, the commands after that index, even those before the end of its log."
+        );
+        println!("A node whose database is empty or an incomplete copy cannot continue alone.");
     }
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));

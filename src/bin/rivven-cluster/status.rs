@@ -11,6 +11,7 @@ use rivven_cluster::node::{
     GossipMember, Health, Integrity, LinkState, MachineStatus, NotReady, Status, Unfitness,
 };
 use rivven_cluster::quic::{Client, ClientConfig, Environment};
+use rivven_cluster::state_machine::DatabaseUsage;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -93,6 +94,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             unreadable_state,
             state_near_limit,
             state_bytes_fetched,
+            database: health.as_ref().and_then(|health| health.database),
             unfitness: health.as_ref().and_then(|health| health.unfitness),
             priority: health.as_ref().map(|health| health.priority).filter(|priority| *priority > 0),
             lineage: health.as_ref().and_then(|health| Some(health.lineage?.to_string())),
@@ -129,6 +131,9 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
         if !health.write_time.is_zero() {
             println!("disk       the last write took {} ms", health.write_time.as_millis());
         }
+        if let Some(usage) = health.database {
+            print_database(usage);
+        }
         if health.priority > 0 {
             println!("priority   {}", health.priority);
         }
@@ -148,6 +153,17 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
     match ready {
         Ok(()) => println!("ready      yes"),
         Err(reason) => println!("ready      no: {reason}"),
+    }
+}
+
+fn print_database(usage: DatabaseUsage) {
+    let free = usage.free_bytes.map(|free| format!(", {free} bytes free")).unwrap_or_default();
+    println!("database   {} bytes of journal{free}", usage.journal_bytes);
+    if let Some(reader) = usage.oldest_reader {
+        println!("           {reader} retains {} bytes of commands", usage.retained_bytes);
+    }
+    if usage.dropped_readers > 0 {
+        println!("           {} readers were dropped, because they retained too much", usage.dropped_readers);
     }
 }
 
@@ -171,6 +187,8 @@ struct StatusJson<'a> {
     /// Progress of the transfer of a state on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    database: Option<DatabaseUsage>,
     /// Reason why the node is unfit to lead.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfitness: Option<Unfitness>,

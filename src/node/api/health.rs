@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::problem::Problem;
 use super::status::NotReady;
 use super::unfitness::Unfitness;
+use crate::application::state_machine::DatabaseUsage;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
 use crate::cluster_state::lineage::Lineage;
@@ -51,6 +52,8 @@ pub struct Health {
     pub priority: u8,
     /// The lineage of the node's cluster, from feature level 6 on.
     pub lineage: Option<Lineage>,
+    /// For a state on disk, its space and its readers.
+    pub database: Option<DatabaseUsage>,
 }
 
 /// What a node has [verified and repaired](crate::guide::damage) since it started.

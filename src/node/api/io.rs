@@ -14,6 +14,7 @@ use super::problem::Problem;
 use super::request::{Caller, Reply, Request};
 use super::status::{Halt, LinkState};
 use super::unfitness::Unfitness;
+use crate::application::state_machine::DatabaseReader;
 use crate::base::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
 use crate::base::payload;
 use crate::base::time::WallSeconds;
@@ -353,5 +354,28 @@ pub enum Event {
         /// Error of the disk.
         #[serde(serialize_with = "payload::text")]
         reason: String,
+    },
+    /// The node could not read its database for an audit or a transfer. It keeps running.
+    #[non_exhaustive]
+    DatabaseUnreadable {
+        /// What has failed.
+        reader: DatabaseReader,
+        /// Error of the database.
+        #[serde(serialize_with = "payload::text")]
+        reason: String,
+    },
+    /// The node has dropped a reader of its database, which [retained](crate::guide::state_on_disk#readers) too much.
+    #[non_exhaustive]
+    ReaderDropped {
+        /// That reader.
+        reader: DatabaseReader,
+    },
+    /// The survivor of a recovery or a restore was still catching up, so the cluster continues with the rows that it had.
+    #[non_exhaustive]
+    DatabaseAdopted {
+        /// Log index of the last change in the database. Later ones are lost.
+        rows: LogIndex,
+        /// Log index of the snapshot, which has the rest of the state.
+        snapshot: LogIndex,
     },
 }

@@ -6,6 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::status::NotReady;
+use crate::application::state_machine::DatabaseReader;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::lineage::Lineage;
 
@@ -97,6 +98,40 @@ pub enum Problem {
         /// The member.
         node: NodeId,
     },
+    /// The disk of the node's database has only its reserve left.
+    #[error("the disk of the database is full, with {free_bytes} bytes left; delete data, or add space")]
+    #[non_exhaustive]
+    DatabaseFull {
+        /// The free space.
+        free_bytes: u64,
+    },
+    /// The node has paused the transfer of its state, because that does not fit.
+    #[error(
+        "the state needs at least {missing_bytes} more bytes on the disk of the database; add space, or delete data"
+    )]
+    #[non_exhaustive]
+    NoRoomForState {
+        /// The space that it lacks at least.
+        missing_bytes: u64,
+    },
+    /// A read of the node's database has failed.
+    #[error(
+        "the database could not be read for {reader}; see the error in this node's log, and check its disk"
+    )]
+    #[non_exhaustive]
+    DatabaseUnreadable {
+        /// What has failed.
+        reader: DatabaseReader,
+    },
+    /// This leader has a quorum only with a voter that is fetching its state.
+    #[error(
+        "this node leads, but nothing commits until node {node} has fetched its state; wait, or start the other voters"
+    )]
+    #[non_exhaustive]
+    QuorumAwaitsState {
+        /// That voter.
+        node: NodeId,
+    },
 }
 
 fn other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
@@ -135,6 +170,10 @@ impl Problem {
         "not_ready",
         "other_cluster",
         "suspended",
+        "database_full",
+        "no_room_for_state",
+        "database_unreadable",
+        "quorum_awaits_state",
     ];
 
     /// Returns the name of the variant, as in the label of the metric `rivven_problems`.
@@ -151,6 +190,10 @@ impl Problem {
             Problem::NotReady(_) => "not_ready",
             Problem::OtherCluster { .. } => "other_cluster",
             Problem::Suspended { .. } => "suspended",
+            Problem::DatabaseFull { .. } => "database_full",
+            Problem::NoRoomForState { .. } => "no_room_for_state",
+            Problem::DatabaseUnreadable { .. } => "database_unreadable",
+            Problem::QuorumAwaitsState { .. } => "quorum_awaits_state",
         }
     }
 
@@ -162,11 +205,15 @@ impl Problem {
             | Problem::Unanswered { node, .. }
             | Problem::GossipBlocked { node, .. }
             | Problem::Suspended { node }
+            | Problem::QuorumAwaitsState { node }
             | Problem::FollowerBehind { node, .. } => Some(*node),
             Problem::Other(_)
             | Problem::DiskSlow(_)
             | Problem::DiskHung(_)
             | Problem::NotReady(_)
+            | Problem::DatabaseFull { .. }
+            | Problem::NoRoomForState { .. }
+            | Problem::DatabaseUnreadable { .. }
             | Problem::OtherCluster { .. } => None,
         }
     }

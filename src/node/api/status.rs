@@ -316,7 +316,7 @@ pub enum Halt {
 /// [the guide](crate::guide::state_machine_reference#recover-from-a-poison-command).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
-    "the state machine failed to {} at index {index}, under version {version}: {message}; a restart repeats this, so fix the cause first",
+    "the state machine failed to {} at index {index}, under version {version}: {message}; a restart makes the same call again, so fix the cause first",
     if *.is_restoring { "restore the snapshot" } else { "apply the log entry" }
 )]
 #[non_exhaustive]

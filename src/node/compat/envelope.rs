@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::{self, Sender};
-use crate::application::state_machine::stored::Report;
+use crate::application::state_machine::stored::{DatabaseReader, Report, Resources};
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::enrollment::EnrollmentRequest;
@@ -64,6 +64,10 @@ pub(super) enum Tagged {
     Priority(u8),
     AuditedWithoutHash(StateSize),
     Lineage,
+    /// Like `DatabaseMaintained`, after a round that has measured something.
+    DatabaseMeasured(Report, Resources),
+    /// The data is the error.
+    DatabaseUnreadable(DatabaseReader),
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

@@ -49,7 +49,8 @@ impl Health {
         let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
         let fields = fields.with(&problems).with(&self.write_time).with(&self.pending_joins);
-        fields.with(&self.integrity).with(&self.unfitness).with(&self.priority).with(&self.lineage)
+        let fields = fields.with(&self.integrity).with(&self.unfitness).with(&self.priority);
+        fields.with(&self.lineage).with(&self.database)
     }
 
     #[cfg(any(test, feature = "quic-base"))]
@@ -72,6 +73,7 @@ impl Health {
             unfitness: fields.field(12).unwrap_or_default(),
             priority: fields.field(13).unwrap_or_default(),
             lineage: fields.field(14).unwrap_or_default(),
+            database: fields.field(15).unwrap_or_default(),
         })
     }
 }
@@ -108,6 +110,7 @@ mod tests {
             unfitness: Some(Unfitness::Behind),
             priority: 3,
             lineage: "ab.1.2".parse().ok(),
+            database: Some(Default::default()),
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

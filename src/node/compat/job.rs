@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, StateSize, Tagged};
 use super::ids;
+use crate::application::state_machine::stored::{Resources, Round};
 use crate::base::id::NodeId;
 use crate::cluster_state::session::Proposal;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
@@ -37,8 +38,15 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
                 None => (other, plain(Tagged::AuditedWithoutHash(size))),
             }
         }
-        JobResult::DatabaseMaintained { report, request } => {
-            (other, with_data(Tagged::DatabaseMaintained(report), &request))
+        JobResult::DatabaseMaintained(None) => (other, with_data(Tagged::DatabaseMaintained(None), &[])),
+        JobResult::DatabaseMaintained(Some(round)) if round.resources == Resources::default() => {
+            (other, with_data(Tagged::DatabaseMaintained(Some(round.report)), &round.request))
+        }
+        JobResult::DatabaseMaintained(Some(round)) => {
+            (other, with_data(Tagged::DatabaseMeasured(round.report, round.resources), &round.request))
+        }
+        JobResult::DatabaseUnreadable { reader, reason } => {
+            (other, with_data(Tagged::DatabaseUnreadable(reader), reason.as_bytes()))
         }
         JobResult::PieceRead { to, piece } => (other, with_data(Tagged::PieceRead(to), &piece)),
         JobResult::DatabaseFailed(reason) => (other, with_data(Tagged::DatabaseFailed, reason.as_bytes())),
@@ -81,7 +89,15 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
     if let Some((tagged, data)) = Tagged::decode_with_data(bytes) {
         return Some(match tagged {
             Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::Failed(text(&data)) },
-            Tagged::DatabaseMaintained(report) => JobResult::DatabaseMaintained { report, request: data },
+            Tagged::DatabaseMaintained(report) => JobResult::DatabaseMaintained(
+                report.map(|report| Box::new(Round { report, request: data, ..Round::default() })),
+            ),
+            Tagged::DatabaseMeasured(report, resources) => {
+                JobResult::DatabaseMaintained(Some(Box::new(Round { report, resources, request: data })))
+            }
+            Tagged::DatabaseUnreadable(reader) => {
+                JobResult::DatabaseUnreadable { reader, reason: text(&data) }
+            }
             Tagged::PieceRead(to) => JobResult::PieceRead { to, piece: data },
             Tagged::DatabaseFailed => JobResult::DatabaseFailed(text(&data)),
             Tagged::Exported(key, result) => JobResult::Exported { key, result, data },

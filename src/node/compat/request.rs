@@ -64,6 +64,8 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::AuditedWithoutHash(_)
         | Tagged::NoAnswer
         | Tagged::DatabaseMaintained(_)
+        | Tagged::DatabaseMeasured(..)
+        | Tagged::DatabaseUnreadable(_)
         | Tagged::PieceRead(_)
         | Tagged::DatabaseFailed
         | Tagged::Exported(..)

@@ -12,7 +12,7 @@ use super::envelope::{self, Tagged};
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::Rules;
-use crate::application::state_machine::stored::Report;
+use crate::application::state_machine::stored::{Report, Round};
 use crate::base::codec;
 use crate::base::id::{
     BootId, ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId, Term, Token,
@@ -148,6 +148,7 @@ fn replies_keep_their_bytes() {
         unfitness: None,
         priority: 0,
         lineage: None,
+        database: None,
     };
     // The health has gained fields at its end, which a release skips.
     let fields = |reply: &Reply| reply.node_answer::<(MachineStatus, Vec<Vec<u8>>)>().unwrap().1;
@@ -264,7 +265,7 @@ fn note_of_a_later_release_is_unknown_and_a_known_one_survives_redaction() {
 fn job_results() -> Vec<(&'static str, JobResult)> {
     let job = JobId::new(5);
     let frozen = |outcome| JobResult::FrozenQuery { job, outcome };
-    let report = Some(Report { head: INDEX, ..Report::default() });
+    let report = Report { head: INDEX, ..Report::default() };
     let changes = vec![Change { partition: PARTITION, from: vec![id(1)], to: vec![id(2)] }];
     vec![
         ("executed", JobResult::Executed { count: 3 }),
@@ -273,7 +274,14 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ("frozen-failure", frozen(FrozenOutcome::Failed("broken".to_owned()))),
         ("frozen-not-run", frozen(FrozenOutcome::NotRun)),
         ("audited", JobResult::Audited(Some(StateDigest { hash: Some(11), length: 12, row_bytes: 13 }))),
-        ("database-checked", JobResult::DatabaseMaintained { report, request: "request".into() }),
+        (
+            "database-checked",
+            JobResult::DatabaseMaintained(Some(Box::new(Round {
+                report,
+                request: "request".into(),
+                ..Round::default()
+            }))),
+        ),
         ("piece-read", JobResult::PieceRead { to: id(2), piece: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),
         ("exported", JobResult::Exported { key: 9, result: ExportResult::Opened, data: "data".into() }),

@@ -5,6 +5,7 @@ use core::time::Duration;
 use super::Context;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
+use crate::node::Unfitness;
 use crate::node::protocol::fitness::Fitness;
 
 /// Number of longest election timeouts for which a report counts.
@@ -13,14 +14,40 @@ const VALID_FACTOR: u32 = 4;
 const UNKNOWN_FACTOR: u32 = 2;
 
 impl Context {
-    /// Returns the fitness of a member. One of an earlier release reports only that it is behind.
+    /// Returns the fitness of a member. One of an earlier release shows only that it is behind, or fetches its state.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
         if let Some((fitness, _)) = self.reports.latest.get(&node) {
             return *fitness;
         }
         let lag =
             if self.reports.behind.contains_key(&node) { self.election_timeout() } else { Duration::ZERO };
-        Fitness { lag, last_delay: self.election_timeout() * UNKNOWN_FACTOR, ..Fitness::default() }
+        let obstacle = self.reports.fetching.contains_key(&node).then_some(Unfitness::LacksState);
+        Fitness { obstacle, lag, last_delay: self.election_timeout() * UNKNOWN_FACTOR, ..Fitness::default() }
+    }
+
+    /// Returns whether a member lacks its state. It then votes, but acknowledges no entry and cannot lead.
+    pub(in crate::node) fn is_fetching(&self, node: NodeId) -> bool {
+        self.fitness_of(node).obstacle == Some(Unfitness::LacksState)
+    }
+
+    /// Returns whether the database of this leader has no room, or the voters that have some are no quorum.
+    pub(in crate::node) fn databases_are_full(&self) -> bool {
+        let Some(members) = self.membership().filter(|_| self.is_on_disk) else { return false };
+        let is_full = |node: &NodeId| {
+            *node != self.config.id && self.fitness_of(*node).obstacle == Some(Unfitness::DiskFull)
+        };
+        let has_room =
+            |node: &NodeId| !is_full(node) && !self.is_fetching(*node) && !self.links.has_lost(*node);
+        self.database.resources.is_full
+            || (members.voters().iter().any(is_full)
+                && !members.is_quorum(&members.members().filter(has_room).collect()))
+    }
+
+    /// Notes that a member has asked for a piece of the state.
+    pub(in crate::node) fn note_fetch(&mut self, node: NodeId) {
+        if let Some(until) = self.report_counts_until(node) {
+            self.reports.fetching.insert(node, until);
+        }
     }
 
     pub(in crate::node) fn note_fitness(&mut self, node: NodeId, fitness: Fitness) {

@@ -2,6 +2,7 @@
 //!
 //! The context does not depend on any part. A part borrows it for the duration of one call.
 
+mod database;
 mod fitness;
 mod outputs;
 mod peers;
@@ -13,6 +14,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use self::database::DatabaseStatus;
 use self::reports::Reports;
 use super::gate::Gate;
 use super::membership::links::Links;
@@ -67,6 +69,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Whether the state is in a database, and whether that is not known to contain it.
     pub(super) is_on_disk: bool,
     pub(super) lacks_state: bool,
+    pub(super) database: DatabaseStatus,
     /// Bytes of that state which were sent to other nodes.
     pub(super) state_bytes_sent: u64,
     /// Next deadline of the state machine.
@@ -106,6 +109,7 @@ impl<R, J> Context<R, J> {
             is_offloaded: self.is_offloaded,
             is_on_disk: self.is_on_disk,
             lacks_state: self.lacks_state,
+            database: self.database.clone(),
             state_bytes_sent: self.state_bytes_sent,
             timer: self.timer,
             gate: self.gate.clone(),
@@ -148,6 +152,7 @@ impl Context {
             is_offloaded: false,
             is_on_disk: false,
             lacks_state: false,
+            database: DatabaseStatus::default(),
             state_bytes_sent: 0,
             timer: None,
             gate: Gate::start(boot),

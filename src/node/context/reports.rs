@@ -15,6 +15,8 @@ pub(in crate::node) struct Reports {
     pub(super) latest: BTreeMap<NodeId, (Fitness, Instant)>,
     /// Time until which the state machine of each member counts as behind, if the member sends no report.
     pub(super) behind: BTreeMap<NodeId, Instant>,
+    /// Time until which such a member counts as lacking its state, because it has asked for a piece.
+    pub(super) fetching: BTreeMap<NodeId, Instant>,
     /// Commit index at the last review of the leadership. A follower that has it is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }
@@ -23,5 +25,6 @@ impl Reports {
     pub(in crate::node) fn forget_expired(&mut self, now: Instant) {
         self.latest.retain(|_, (_, until)| now < *until);
         self.behind.retain(|_, until| now < *until);
+        self.fetching.retain(|_, until| now < *until);
     }
 }

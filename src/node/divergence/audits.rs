@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::state_hash;
 use crate::application::state_machine::RestoreError;
-use crate::application::state_machine::stored::RowHasher;
+use crate::application::state_machine::stored::{DatabaseReader, RowDigest, RowHasher};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
@@ -114,19 +114,24 @@ impl Audits {
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
         self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
         let (version, level) = (cx.cluster_state.version(), cx.metadata().feature_level());
-        let hash = move || {
+        let hash = move |rows: RowDigest| {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
-            let (of_rows, size) =
-                rows.map_or(Ok((0, 0)), |hash| hash()).map_err(|error| RestoreError(error.message))?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::of(xxh3_64(&state) ^ of_rows, verified, level),
+                hash: state_hash::of(xxh3_64(&state) ^ rows.hash, verified, level),
                 length: state.len(),
-                row_bytes: size,
+                row_bytes: rows.bytes,
             })
         };
-        let work = Work::on_copy(JobResult::Audited(None), move || JobResult::Audited(hash().ok()));
+        let work = Work::on_copy(JobResult::Audited(None), move || {
+            match rows.map_or(Ok(Some(RowDigest::default())), |rows| rows()) {
+                Ok(rows) => JobResult::Audited(rows.and_then(|rows| hash(rows).ok())),
+                Err(error) => {
+                    JobResult::DatabaseUnreadable { reader: DatabaseReader::Audit, reason: error.message }
+                }
+            }
+        });
         cx.jobs.background.push_back(work);
     }
 
@@ -137,6 +142,7 @@ impl Audits {
         audit.ours = found.and_then(|digest| digest.hash);
         let at = audit.at;
         if let Some(digest) = found {
+            cx.database.note_success(DatabaseReader::Audit);
             self.rows = digest.row_bytes;
             self.note_length(cx, digest.length);
         }

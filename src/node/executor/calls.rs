@@ -156,6 +156,7 @@ pub(in crate::node) fn restore(
     is_initial: bool,
 ) -> Result<(), Unrestored> {
     let restored = catch_panic(|| machine.restore_as(version, state)).map_err(Unrestored::Panic)?;
+    machine.stored().map_or(Ok(()), |stored| stored.handle().check_failure()).map_err(Unrestored::Panic)?;
     let is_present = || read_back::encode(|| machine.snapshot()).is_ok_and(|own| own == state);
     restored.or_else(|error| if is_initial && is_present() { Ok(()) } else { Err(Unrestored::Error(error)) })
 }

@@ -114,12 +114,12 @@ impl Diagnosis {
         self.reviews_at <= cx.now
     }
 
-    /// Updates the problems, and reports the changes.
+    /// Updates the problems, and reports the changes. Other parts have found `others`.
     pub(in crate::node) fn review(
         &mut self,
         cx: &mut Context,
         ready: Result<(), NotReady>,
-        other_cluster: Option<Problem>,
+        others: impl Iterator<Item = Problem>,
     ) {
         self.reviews_at = cx.now + cx.election_timeout();
         if self.written_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
@@ -131,7 +131,8 @@ impl Diagnosis {
         let count =
             |node: &NodeId| (*node, self.suspended.get(node).map_or(0, |reviews| reviews.saturating_add(1)));
         self.suspended = suspended.map(count).collect();
-        let mut found = Vec::from_iter(self.disk_problem(cx).into_iter().chain(other_cluster));
+        let mut found =
+            Vec::from_iter(self.disk_problem(cx).into_iter().chain(others).chain(cx.database.problems()));
         let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PATIENCE_REVIEWS);
         found.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.

@@ -25,6 +25,7 @@ impl<S: StateMachine> Node<S> {
             unfitness: self.unfitness(),
             priority: self.state.leadership.priority,
             lineage: self.lineage(),
+            database: self.cx.is_on_disk.then_some(self.cx.database.resources.usage),
         }
     }
 
@@ -40,7 +41,7 @@ impl<S: StateMachine> Node<S> {
         let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
         match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
             Some(reason) => Err(reason),
-            None => self.state.readiness.check(&self.cx, self.accepts_only_deletions()),
+            None => self.state.readiness.check(&self.cx, self.state.snapshots.lacks_room()),
         }
     }
 

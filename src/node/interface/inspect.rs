@@ -96,7 +96,7 @@ impl<S: StateMachine> Node<S> {
     /// While this is `true`, the driver should check for free space and report it with [`Node::room_is_back`].
     #[must_use]
     pub fn accepts_only_deletions(&self) -> bool {
-        self.state.snapshots.lacks_room()
+        self.state.snapshots.lacks_room() || self.cx.database.resources.is_full
     }
 
     /// Returns the reason why the node has halted, if it has.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::Report;
+use crate::application::state_machine::stored::{DatabaseReader, Round};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::backup::data::ExportResult;
@@ -20,8 +20,10 @@ pub(crate) enum JobResult {
     FrozenQuery { job: JobId, outcome: FrozenOutcome },
     /// The digest of a large state, if it could be read back.
     Audited(Option<StateDigest>),
-    /// A round on the database has ended, with the request for the next piece of a state transfer.
-    DatabaseMaintained { report: Option<Report>, request: Bytes },
+    /// A round on the database has ended.
+    DatabaseMaintained(Option<Box<Round>>),
+    /// An audit or a transfer could not read the database.
+    DatabaseUnreadable { reader: DatabaseReader, reason: String },
     /// A piece of the database was read for another node. It is empty if there is none.
     PieceRead { to: NodeId, piece: Bytes },
     /// The database has failed, with this message.

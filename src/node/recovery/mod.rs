@@ -30,6 +30,8 @@
 //! That snapshot also begins the next generation of the cluster's [lineage](crate::cluster_state::lineage).
 
 mod durable;
+#[cfg(feature = "driver-core")]
+mod load;
 pub(super) mod marks;
 
 use bytes::Bytes;
@@ -39,18 +41,19 @@ use super::context::Context;
 use super::executor::calls::{self, Unrestored};
 use super::snapshots::read_back::verified_snapshot;
 use super::upgrades::versions::check_folder;
-use super::{StartError, StateMachineFailure, WriteBatch};
+use super::{Event, StartError, StateMachineFailure, WriteBatch};
 use crate::application::access::Policy;
 use crate::application::state_machine::CallError;
-use crate::application::state_machine::stored::{DatabaseHandle, Maintenance};
+use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{
-    DatabaseError, RestoreError, Rules, StateGap, StateMachine, catch_panic,
+    self, DatabaseError, RestoreError, Rules, RulesInForce, StateMachine, catch_panic,
 };
 use crate::base::id::{BootId, ClusterId, LogIndex, NodeId, Term, WriteId};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::{INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession};
+use crate::cluster_state::session::ControlEntry;
 #[cfg(feature = "driver-core")]
 use crate::partition::metadata::Copies;
 use crate::partition::metadata::Holding;
@@ -271,36 +274,30 @@ pub(super) fn complete(
     let Some(index) = resumes_at.filter(|_| is_alone) else { return Ok(found) };
     found.clone().check(own)?;
     let Recovered { snapshot, hard_state, entries } = found;
-    let (mut cluster_state, state) = ClusterState::restore(&snapshot.state)?;
-    let failure = |index, version, is_restoring, error: CallError| StateMachineFailure {
-        index,
-        version,
-        is_restoring,
-        message: error.message,
-    };
-    let restored = calls::restore(state_machine, cluster_state.version(), state, snapshot.at == BIRTH);
-    restored.map_err(|unrestored| match unrestored {
-        Unrestored::Error(error) => StartError::Snapshot(error),
-        Unrestored::Panic(panic) => failure(snapshot.at.index, cluster_state.version(), true, panic).into(),
-    })?;
-    let database = cx.jobs.database.clone();
-    // The database has the calls of this recovery already if an earlier start was interrupted.
-    let maintenance = Maintenance { checkpoint: snapshot.at.index, checks: Some(index), piece: None };
-    let checked = database
-        .as_ref()
-        .map(|database| database.maintain(maintenance))
-        .transpose()
-        .map_err(DatabaseError::from)?;
-    if let Some((report, _)) = checked {
-        let end = entries.last().map_or(snapshot.at.index, |last| last.at.index);
-        let is_ahead = report.head >= end && report.head != index;
-        if let Some(gap) = report.gap.or(is_ahead.then_some(StateGap::Ahead)) {
-            return Err(DatabaseError::Gap(gap).into());
-        }
+    let mut cluster_state = restore_machine(&snapshot, state_machine)?;
+    let (database, end) = (cx.jobs.database.clone(), entries.last().map_or(snapshot.at, |last| last.at));
+    if let Some(database) = &database
+        && let Some(gap) = database.begin_recovery(end.index, index).map_err(DatabaseError::from)?
+    {
+        return Err(DatabaseError::Gap(gap).into());
     }
-    for (at, command) in commands(&entries) {
-        let applied = catch_panic(|| cluster_state.apply_to(at, command, state_machine));
-        applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
+    apply_all(&mut cluster_state, &entries, state_machine)?;
+    if let Some(database) = &database {
+        // Rows that are newer than the log may have the schema of a later version.
+        if let Some(name) = rules.name().filter(|_| database.version() > cluster_state.version()) {
+            let later = RulesInForce::new(name, database.version());
+            rules.check(&later)?;
+            let entry = Entry::of_command(end, ControlEntry::InForce(later).seal(cluster_state.time()));
+            apply_all(&mut cluster_state, &[entry], state_machine)?;
+        }
+        let context = state_machine::Context {
+            time: cluster_state.time().elapsed(),
+            version: cluster_state.version(),
+            ..state_machine::Context::new(index, cluster_state.metadata().feature_level())
+        };
+        if let Some(rows) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
+            cx.event(Event::DatabaseAdopted { rows, snapshot: snapshot.at.index });
+        }
     }
     adopt_copies(&mut cluster_state, &entries);
     if let Some(succession) = marks::succession(&entries) {
@@ -317,6 +314,34 @@ pub(super) fn complete(
     let begins = Recovered { snapshot, hard_state, entries: Vec::new() };
     cx.gate.begin_anew(&begins);
     Ok(begins)
+}
+
+/// Restores a snapshot into the state machine, and returns the cluster state in it.
+fn restore_machine(snapshot: &Snapshot, machine: &mut impl StateMachine) -> Result<ClusterState, StartError> {
+    let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
+    match calls::restore(machine, cluster_state.version(), state, snapshot.at == BIRTH) {
+        Ok(()) => Ok(cluster_state),
+        Err(Unrestored::Error(error)) => Err(StartError::Snapshot(error)),
+        Err(Unrestored::Panic(panic)) => {
+            Err(failure(snapshot.at.index, cluster_state.version(), true, panic).into())
+        }
+    }
+}
+
+fn apply_all(
+    cluster_state: &mut ClusterState,
+    entries: &[Entry],
+    machine: &mut impl StateMachine,
+) -> Result<(), StateMachineFailure> {
+    for (at, command) in commands(entries) {
+        let applied = catch_panic(|| cluster_state.apply_to(at, command, machine));
+        applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
+    }
+    Ok(())
+}
+
+fn failure(index: LogIndex, version: u16, is_restoring: bool, error: CallError) -> StateMachineFailure {
+    StateMachineFailure { index, version, is_restoring, message: error.message }
 }
 
 /// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.

@@ -37,6 +37,8 @@ pub(in crate::node) struct Proposals {
     appended: BTreeMap<LogIndex, (Term, RequestId)>,
     /// Time until which this former leader waits for its successor to commit them.
     awaits_until: Option<Instant>,
+    /// Whether the databases were full at the last step.
+    was_full: bool,
     last_foreign: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
     foreign: BTreeMap<RequestId, (NodeId, CallId)>,
@@ -72,7 +74,10 @@ impl Proposals {
     /// Throttle -> queue: passes on the commands that the state machines have time for, and rejects those that are late.
     pub(in crate::node) fn release_held(&mut self, cx: &mut Context, is_behind: bool, is_leaving: bool) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
-        self.reject_held(cx, &rejection, is_leaving);
+        // The commands that wait when the disks become full have not been checked. Their clients retry.
+        let is_full = cx.databases_are_full();
+        let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
+        self.reject_held(cx, &rejection, is_leaving || has_filled);
         while !is_behind && let Some((id, submitted)) = self.throttle.release(cx) {
             self.queued.push(cx.now, id, submitted);
         }

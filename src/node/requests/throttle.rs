@@ -5,13 +5,15 @@
 //! in a fraction of an election timeout. The others wait here, in order, where they can still be rejected without effect.
 //!
 //! The limit is a *window*, as in TCP. It starts small, doubles while commands wait, and never exceeds what the measured
-//! cost of a command allows. It also closes while this node, or a majority of the voters, is behind.
+//! cost of a command allows. It also closes while this node, or a majority of the voters, is behind, and while a
+//! database has yet to measure its disk again.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::application::state_machine::stored::disk_cost;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -30,8 +32,9 @@ const WINDOW_MIN: usize = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
     held: VecDeque<(Instant, RequestId, Submitted)>,
-    /// Commands that were let through, and are not answered yet.
-    released: BTreeSet<RequestId>,
+    /// Commands that were let through, and are not answered yet, with the disk space that each may take, and its sum.
+    released: BTreeMap<RequestId, u64>,
+    released_cost: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
     /// Recent time of the state machine, and the commands that it has applied in it, in 1/16. Both decay.
@@ -80,13 +83,13 @@ impl Throttle {
     }
 
     fn is_behind(&self, cx: &Context, node: NodeId) -> bool {
-        self.behind.get(&node).is_some_and(|until| cx.now < *until)
+        self.behind.get(&node).is_some_and(|until| cx.now < *until) || cx.is_fetching(node)
     }
 
     /// Checks that a majority keeps up, so that the next leader need not be behind.
     fn majority_keeps_up(&self, cx: &Context) -> bool {
         let Some(voters) = cx.membership().map(|members| members.voters()) else { return true };
-        self.behind.is_empty()
+        (self.behind.is_empty() && !cx.is_on_disk)
             || voters.iter().filter(|node| self.is_behind(cx, **node)).count() * 2 < voters.len()
     }
 
@@ -94,8 +97,11 @@ impl Throttle {
     pub(super) fn release(&mut self, cx: &Context) -> Option<(RequestId, Submitted)> {
         let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
         let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
+        let is_open = is_open && cx.database.admits_after(self.released_cost);
         let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
-        self.released.insert(id);
+        let cost = disk_cost(submitted.proposal.length());
+        self.released_cost += cost;
+        self.released_cost -= self.released.insert(id, cost).unwrap_or_default();
         Some((id, submitted))
     }
 
@@ -111,7 +117,7 @@ impl Throttle {
     }
 
     pub(super) fn note_answered(&mut self, id: RequestId) {
-        self.released.remove(&id);
+        self.released_cost -= self.released.remove(&id).unwrap_or_default();
     }
 
     /// Returns the time at which a command is rejected, or a report expires.

@@ -91,6 +91,7 @@ impl<S: StateMachine> Node<S> {
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
                 self.state.audits.note_command(entry.len());
+                self.cx.database.note_command(entry.len());
                 self.state.comparison.plan(&self.cx);
                 self.state.snapshots.note_smaller(self.cx.now);
             }

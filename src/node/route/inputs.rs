@@ -72,8 +72,9 @@ impl<S: StateMachine> Node<S> {
             JobResult::Executed { count } => self.handle_executed(count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
             JobResult::Audited(digest) => self.handle_audited(digest),
-            JobResult::DatabaseMaintained { report, request } => {
-                self.handle_maintained(report.as_ref().map(|report| (report, request)));
+            JobResult::DatabaseMaintained(round) => self.handle_maintained(round.as_deref()),
+            JobResult::DatabaseUnreadable { reader, reason } => {
+                self.handle_unreadable_database(reader, reason)
             }
             JobResult::PieceRead { to, piece } => state.state_transfer.handle_served(cx, to, piece),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),

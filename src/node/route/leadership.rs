@@ -35,18 +35,22 @@ impl<S: StateMachine> Node<S> {
         self.measure_fitness().unfitness(&self.cx.config.timing, self.state.proposals.throttle.len())
     }
 
+    /// Returns what keeps this node from serving commands, however long they wait.
+    pub(super) fn obstacle(&self) -> Option<Unfitness> {
+        (self.cx.lacks_state.then_some(Unfitness::LacksState))
+            .or(self.state.leaving.since.map(|_| Unfitness::ShuttingDown))
+            .or(self.accepts_only_deletions().then_some(Unfitness::DiskFull))
+    }
+
     fn measure_fitness(&self) -> Fitness {
         let Node { cx, state, .. } = self;
-        let obstacle = (state.leaving.since.map(|_| Unfitness::ShuttingDown))
-            .or(cx.lacks_state.then_some(Unfitness::LacksState))
-            .or(state.snapshots.lacks_room().then_some(Unfitness::DiskFull));
         let command_time = state.proposals.throttle.cost();
         let backlog = saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
         // A node that gets no entries has no backlog.
         let log_lag =
             if state.readiness.is_lagging_follower(cx) { cx.election_timeout() } else { Duration::ZERO };
         Fitness {
-            obstacle,
+            obstacle: self.obstacle(),
             lag: state.executor.own_lag(cx).max(command_time.saturating_mul(backlog)).max(log_lag),
             command_time,
             sync_time: state.diagnosis.sync_time(cx),

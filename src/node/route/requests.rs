@@ -209,14 +209,18 @@ impl<S: StateMachine> Node<S> {
         may_raise(&self.cx, proposal)
     }
 
+    fn rejects_growth(&self) -> bool {
+        self.state.snapshots.lacks_room() || self.cx.databases_are_full()
+    }
+
     /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
     fn size_checks_waiting(&self) -> usize {
-        if self.state.snapshots.lacks_room() { self.state.executor.waiting().requests } else { 0 }
+        if self.rejects_growth() { self.state.executor.waiting().requests } else { 0 }
     }
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
     fn accept(&mut self, id: RequestId, submitted: Submitted) {
-        if self.state.snapshots.lacks_room() && has_command(&submitted.proposal) {
+        if self.rejects_growth() && has_command(&submitted.proposal) {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
             self.state.proposals.push(&self.cx, id, submitted);

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::application::state_machine::stored::Report;
+use crate::application::state_machine::stored::{DatabaseReader, Round};
 use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::message::StateMessage;
-use crate::node::{Config, Durable, Node, StartError};
+use crate::node::{Config, Durable, Event, Node, StartError};
 use crate::raft::Content;
 
 impl<S: StateMachine> Node<S> {
@@ -29,12 +29,12 @@ impl<S: StateMachine> Node<S> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
         self.state.state_transfer.note_checkpoint(&self.cx);
-        let maintenance = self.state.state_transfer.begin_round(&self.cx);
-        let (report, request) = database.maintain(maintenance).map_err(DatabaseError::from)?;
-        if let Some(gap) = report.gap.filter(|_| is_alone) {
+        let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
+        let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
+        if let Some(gap) = round.report.gap.filter(|_| is_alone) {
             return Err(DatabaseError::Gap(gap).into());
         }
-        self.handle_maintained(Some((&report, request)));
+        self.handle_maintained(Some(&round));
         Ok(())
     }
 
@@ -74,13 +74,35 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    pub(super) fn handle_maintained(&mut self, report: Option<(&Report, Bytes)>) {
-        let found = report.as_ref().map(|(report, _)| (*report).clone()).unwrap_or_default();
+    /// Reports a failed read, and ends the work that has waited for it. If the disk is at fault, a write halts the node.
+    pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
+        let Node { cx, state, .. } = self;
+        cx.database.note_failure(cx.now, reader);
+        cx.event(Event::DatabaseUnreadable { reader, reason });
+        match reader {
+            DatabaseReader::Audit => _ = state.audits.end(cx, None),
+            DatabaseReader::Transfer(to) => state.state_transfer.handle_served(cx, to, Bytes::new()),
+            DatabaseReader::Query | DatabaseReader::Backup => {}
+        }
+    }
+
+    pub(super) fn handle_maintained(&mut self, round: Option<&Round>) {
+        let before = self.obstacle();
+        if let Some(Round { resources, .. }) = round {
+            self.cx.database.end_round(self.cx.now, *resources);
+            if let Some(reader) = resources.dropped {
+                self.cx.event(Event::ReaderDropped { reader });
+            }
+        }
+        let found = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
-        let report = report.filter(|_| !self.is_replacing_state());
-        if self.state.state_transfer.end_round(&mut self.cx, report) {
+        let round = round.filter(|_| !self.is_replacing_state());
+        if self.state.state_transfer.end_round(&mut self.cx, round) {
             self.cx.timer = self.cx.timer.into_iter().chain(found.deadline.map(ClusterTime::reaching)).min();
             self.state.audits.note_rows(&self.cx, found.size);
+        }
+        if self.obstacle() != before {
+            self.state.leadership.review_soon(&self.cx);
         }
         if found.wants_snapshot && self.state.snapshots.task.is_none() {
             self.want_snapshot();

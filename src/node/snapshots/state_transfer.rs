@@ -12,7 +12,8 @@
 //! # A node without its state
 //!
 //! It keeps its log and votes, but it neither campaigns nor acknowledges entries. So every committed entry is on a quorum of
-//! nodes that can apply it, and no learner is promoted before it has the state.
+//! nodes that can apply it, and no learner is promoted before it has the state. Its leader learns of that from its reports of
+//! fitness, and counts it neither for a change of the membership nor as a successor.
 //!
 //! It still installs snapshots, which are small. A copy can be newer than its snapshot, and then lacks the answers that the
 //! sessions in between need. The node asks the leader for a later snapshot in that case, and accepts it even if its own log
@@ -29,7 +30,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::application::state_machine::CallError;
-use crate::application::state_machine::stored::{DatabaseHandle, Maintenance, Report, StateGap};
+use crate::application::state_machine::stored::{
+    DatabaseHandle, DatabaseReader, Maintenance, Round, Service, StateGap,
+};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
@@ -48,6 +51,8 @@ const PARTS_PER_PIECE: u64 = 4;
 const PIECE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const TRIES_MAX: u32 = 3;
+/// Number after which it tries another voter.
+const TRIES_AT_LEADER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
 const STALLED_FACTOR: u32 = 4;
 
@@ -116,14 +121,22 @@ impl StateTransfer {
         self.maintains_at = cx.now;
     }
 
+    fn next_round(&self, cx: &Context) -> Option<Instant> {
+        let due = if cx.database.needs_round() { cx.now } else { self.maintains_at };
+        (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(due)
+    }
+
     /// Returns the next round, and counts it as running.
-    pub(in crate::node) fn begin_round(&mut self, cx: &Context) -> Maintenance {
+    pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
         let checks = cx.lacks_state && self.checkpoint >= cx.applied;
         self.running = Some(checks);
         self.maintains_at = cx.now + INTERVAL;
         let piece = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.piece.take());
+        cx.database.begin_round();
         Maintenance {
+            now: cx.now,
+            feature_level: cx.metadata().feature_level(),
             checkpoint: self.checkpoint,
             checks: checks.then(|| cx.last_index()),
             piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
@@ -131,8 +144,10 @@ impl StateTransfer {
     }
 
     /// Ends a round. Returns whether the node has its state again. There is no report if the job could not run.
-    pub(in crate::node) fn end_round(&mut self, cx: &mut Context, report: Option<(&Report, Bytes)>) -> bool {
-        let (Some(true), Some((report, request))) = (self.running.take(), report) else { return false };
+    pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
+        let (Some(true), Some(Round { report, resources, request })) = (self.running.take(), round) else {
+            return false;
+        };
         self.head = report.head;
         if let (Some(transfer), Some((bytes, _))) = (&mut self.transfer, report.stored) {
             transfer.bytes += bytes;
@@ -152,7 +167,7 @@ impl StateTransfer {
         let transfer = self.transfer.get_or_insert_with(|| {
             cx.event(Event::FetchingState(gap));
             // A copy continues after a restart.
-            let bytes = if gap == StateGap::Incomplete { report.size } else { 0 };
+            let bytes = resources.copied_bytes;
             Transfer {
                 gap,
                 source: report.source,
@@ -165,13 +180,24 @@ impl StateTransfer {
             }
         });
         transfer.gap = gap;
-        transfer.request = request;
+        transfer.request = request.clone();
+        if resources.has_more {
+            self.maintains_at = cx.now;
+        }
         if let Some((_, pause)) = report.stored {
             transfer.tries = 0;
             transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
         } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
             transfer.sends_at =
                 Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
+            // The leader answers, but offers nothing. Perhaps it cannot read its database.
+            if transfer.tries >= TRIES_AT_LEADER
+                && gap != StateGap::Ahead
+                && let Some(other) = other_source(cx)
+            {
+                transfer.source = Some(other);
+                transfer.tries = 0;
+            }
         }
         false
     }
@@ -230,16 +256,24 @@ impl StateTransfer {
         if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
             return;
         }
+        cx.note_fetch(from);
         if self.served.get(&from) == Some(&number) {
             return send(cx, from, StateMessage::Piece(number, Bytes::new()));
         }
         self.serving.insert(from, number);
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
-        let bytes = to_usize(bytes);
-        let is_latest = is_latest(cx);
+        let copy_id = cx.seed.stream("state copy", cx.now.as_nanos()).draw();
+        let service = Service { to: from, bytes: to_usize(bytes).max(1), is_latest: is_latest(cx), copy_id };
         run(cx, JobResult::PieceRead { to: from, piece: Bytes::new() }, move |database| {
-            let piece = database.serve(from, &request, bytes, is_latest)?;
-            Ok(JobResult::PieceRead { to: from, piece })
+            let served = database.serve(service, &request);
+            database.check_failure()?;
+            Ok(match served {
+                Ok(piece) => JobResult::PieceRead { to: from, piece },
+                Err(error) => JobResult::DatabaseUnreadable {
+                    reader: DatabaseReader::Transfer(from),
+                    reason: error.message,
+                },
+            })
         });
     }
 
@@ -251,6 +285,14 @@ impl StateTransfer {
             send(cx, to, StateMessage::Piece(number, piece));
         }
     }
+}
+
+/// Selects a connected voter other than the leader.
+fn other_source(cx: &Context) -> Option<NodeId> {
+    let mut others = &cx.links.reached() & cx.membership()?.voters();
+    others.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
+    let place = cx.seed.stream("state source", cx.now.as_nanos()).draw().checked_rem(to_u64(others.len()))?;
+    others.into_iter().nth(to_usize(place))
 }
 
 /// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
@@ -277,20 +319,20 @@ fn run(
 
 impl Part for StateTransfer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let maintains_at =
-            (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(self.maintains_at);
-        maintains_at.into_iter().chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at)).min()
+        self.next_round(cx)
+            .into_iter()
+            .chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at))
+            .min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.transfer.as_ref().and_then(|transfer| transfer.sends_at).is_some_and(|at| at <= cx.now) {
             self.send_request(cx);
         }
-        if cx.is_on_disk && cx.raft.is_some() && self.running.is_none() && self.maintains_at <= cx.now {
+        if self.next_round(cx).is_some_and(|due| due <= cx.now) {
             let maintenance = self.begin_round(cx);
-            run(cx, JobResult::DatabaseMaintained { report: None, request: Bytes::new() }, move |database| {
-                let (report, request) = database.maintain(maintenance)?;
-                Ok(JobResult::DatabaseMaintained { report: Some(report), request })
+            run(cx, JobResult::DatabaseMaintained(None), move |database| {
+                Ok(JobResult::DatabaseMaintained(Some(Box::new(database.maintain(maintenance)?))))
             });
         }
     }

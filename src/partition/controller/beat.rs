@@ -36,6 +36,8 @@ pub(crate) struct Speed {
     pub(crate) delay: Duration,
     /// If the node is unfit, the delay below which another one should take over.
     pub(crate) delay_to_beat: Option<Duration>,
+    /// Whether it is fetching its state, and so applies no metadata.
+    pub(crate) lacks_state: bool,
 }
 
 /// The state of a node according to SWIM.

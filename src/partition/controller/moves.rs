@@ -65,7 +65,8 @@ impl Controller {
     ) -> bool {
         let patience = self.settings.replace_after;
         let away = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
-        let is_replaced = !patience.is_zero() && away.is_some_and(|away| away >= patience);
+        let is_fetching = self.watches.get(&node).is_some_and(|watch| watch.speed.lacks_state);
+        let is_replaced = !is_fetching && !patience.is_zero() && away.is_some_and(|away| away >= patience);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
         let is_superseded = away.is_some() && self.moves.superseded.contains(&node);
         is_draining || is_replaced || is_superseded || !observation(node).is_member

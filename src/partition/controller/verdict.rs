@@ -31,8 +31,8 @@ pub enum Verdict {
     /// The node is fenced until it is restarted: an operator requested it, or its disk failed.
     #[error("fenced until it is restarted")]
     Barred,
-    /// The node is fenced and sends heartbeats, but has not applied its own registration yet.
-    #[error("behind: it has not applied its own registration yet")]
+    /// The node is fenced and sends heartbeats, but has not applied its own registration yet, or is fetching its state.
+    #[error("behind: it has not applied its own registration yet, or is fetching its state")]
     Behind,
     /// The node is fenced. It will be unfenced after this time if it continues to send heartbeats.
     #[error("recovering: it will be unfenced in {} ms if it continues to send heartbeats", .0.as_millis())]
@@ -143,6 +143,9 @@ impl Controller {
         if sender.beat.applied.value() < record.epoch.value() {
             return Verdict::Behind;
         }
+        if watch.speed.lacks_state {
+            return Verdict::Behind;
+        }
         // The time since the last heartbeat does not count.
         let steady = sender.heard.saturating_since(sender.steady_since);
         match self.hold(now, record, watch).checked_sub(steady).filter(|left| !left.is_zero()) {
@@ -175,6 +178,9 @@ impl Controller {
         }
         if silence >= longest {
             return Verdict::Fence(FenceReason::Silent);
+        }
+        if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + longest <= now) {
+            return Verdict::Fence(FenceReason::New);
         }
         let until = if life == Some(Life::Dead) { delay } else { longest };
         if silence < self.settings.beat_interval * 2 {

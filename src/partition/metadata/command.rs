@@ -268,8 +268,8 @@ pub enum PlanPart {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceReason {
-    /// The node has registered, and has not been unfenced yet.
-    #[error("no heartbeat since it registered")]
+    /// The node has not caught up: it has just registered, or is fetching its state.
+    #[error("it has not caught up with the cluster yet")]
     New,
     /// SWIM has declared the node dead, and the controller receives no heartbeats from it.
     #[error("gossip reports it dead, and it sends no heartbeats")]

@@ -14,10 +14,10 @@ use super::session::PAUSE;
 use super::watch::INTERVAL;
 use super::{HELD_BACK_MAX, committed};
 use crate::application::kv::Answer;
-use crate::application::typed::Replicated;
 use crate::application::typed::encoding::{
-    self, CommandResult, Mode, QueryResult, check_round_trip, decode_done,
+    self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_done,
 };
+use crate::application::typed::{DatabaseApi, OnDatabase, Replicated};
 use crate::base::codec;
 use crate::base::id::LogIndex;
 use crate::client::{Failure, check_length};
@@ -26,7 +26,7 @@ use crate::node::protocol::request::NodeRequest;
 use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 
-/// A client that sends typed commands and queries to a [`Replicated`] state.
+/// A client that sends typed commands and queries to a [`Replicated`] state, or to a [database](DatabaseApi).
 ///
 /// It borrows a client or a session, and costs nothing to create. The nodes must run the same `T`, wrapped in
 /// [`Typed`](crate::Typed).
@@ -89,6 +89,12 @@ impl Client {
     /// Returns a client that sends typed commands and queries to the [`Replicated`] state `T`.
     #[must_use]
     pub fn typed<T: Replicated>(&self) -> TypedClient<'_, T> {
+        TypedClient { client: self, session: None, state: PhantomData }
+    }
+
+    /// Returns a client that sends typed commands and queries to a state on disk with the [`DatabaseApi`] `A`.
+    #[must_use]
+    pub fn database<A: DatabaseApi>(&self) -> TypedClient<'_, OnDatabase<A>> {
         TypedClient { client: self, session: None, state: PhantomData }
     }
 
@@ -203,9 +209,15 @@ impl ClientSession {
     pub fn typed<T: Replicated>(&self) -> TypedClient<'_, T> {
         TypedClient { client: self.client(), session: Some(self), state: PhantomData }
     }
+
+    /// Returns a client for a state on disk with the [`DatabaseApi`] `A` that applies each command exactly once.
+    #[must_use]
+    pub fn database<A: DatabaseApi>(&self) -> TypedClient<'_, OnDatabase<A>> {
+        TypedClient { client: self.client(), session: Some(self), state: PhantomData }
+    }
 }
 
-impl<T: Replicated> TypedClient<'_, T> {
+impl<T: Messages> TypedClient<'_, T> {
     /// Proposes a command, waits until it is applied, and returns its answer.
     ///
     /// During a rolling upgrade, this retries until the cluster has activated the version that the command
@@ -238,11 +250,11 @@ impl<T: Replicated> TypedClient<'_, T> {
             };
             let (needed, in_force) = match decode_done(&answer) {
                 Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
-                Ok(CommandResult::TooEarly(in_force)) => (T::needs(command), in_force),
+                Ok(CommandResult::TooEarly(in_force)) => (T::version_for(command), in_force),
                 Ok(CommandResult::NoMachine) => self
                     .version_without_machine()
                     .await
-                    .map(|version| (T::needs(command).max(version.saturating_add(1)), version))?,
+                    .map(|version| (T::version_for(command).max(version.saturating_add(1)), version))?,
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
                     return Err(unfit(&applied("cannot be encoded"), &reason));
@@ -261,14 +273,14 @@ impl<T: Replicated> TypedClient<'_, T> {
         let reply = self.client.carry_out(|| NodeRequest::Health.into()).await?;
         let status = reply.node_answer();
         let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
-        T::rules().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
+        T::supported().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
         Ok(in_force.version)
     }
 
     /// Explains why a node could not decode a value, by trying the same here.
     fn undecodable<V: DeserializeOwned + Serialize>(what: &str, value: &V) -> ClientError {
         let problem = format!("the cluster cannot decode this {what}");
-        match check_round_trip(value, T::max_depth(*T::rules().versions().end())) {
+        match check_round_trip(value, T::depth_max()) {
             Ok(()) => ClientError::Answer(format!("{problem}, so its nodes have another type for it")),
             Err(error) => unfit(&problem, &error),
         }

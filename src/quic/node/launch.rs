@@ -159,6 +159,9 @@ impl NodeSettings {
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
         let gossip = gossip_bind.map(|bind| self.listen(bind)).transpose()?;
         folder.begin_service()?;
+        if let Some(stored) = state_machine.stored() {
+            stored.default_to(data_dir);
+        }
         drop(inside);
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };

@@ -7,21 +7,24 @@ use bytes::Bytes;
 use super::BackupError;
 use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, StateMachine};
+use crate::base::id::LogIndex;
 use crate::node::Durable;
 
 /// Approximate size of the rows in a part, in bytes.
 const PART_BYTES: usize = 1024 * 1024;
 
-/// Checks that the database in `machine` has the state that `durable` continues from, and reads all of its rows. Returns
+/// Checks that the database in `machine` has a state that the node could continue from alone, and reads all of its rows. Returns
 /// their size in bytes.
 ///
-/// Pass the state machine with which the node would start. Nothing is changed.
+/// Pass the state machine with which the node would start. Nothing is changed, except that a copy which has arrived
+/// completely is installed. If the node was catching up, the state is [older](crate::state_machine::Stored::last_index) than its log.
 ///
 /// # Errors
 ///
-/// [`BackupError::Database`] if the database cannot be read, or if the node would have to fetch its state.
+/// [`BackupError::Database`] if the database cannot be read, or has no such state.
 pub fn verify_database(durable: &Durable, machine: &mut dyn StateMachine) -> Result<u64, BackupError> {
-    open(durable, Some(machine))?.map_or(Ok(0), |database| export(&database, |_| Ok(())))
+    let Some(database) = open(durable, Some(machine))? else { return Ok(0) };
+    Ok(database.measure_rows().map_err(DatabaseError::from)?)
 }
 
 /// Returns the database of a state machine, if it has one, positioned at the snapshot.
@@ -33,21 +36,23 @@ pub(super) fn open(
     let Some((database, machine)) = found else {
         return if durable.refers_to_database() { Err(BackupError::NeedsDatabase) } else { Ok(None) };
     };
+    database.check_directory()?;
     let last = durable.restore_snapshot(machine)?;
-    match database.gap(last).map_err(DatabaseError::from)? {
+    match database.gap_of_survivor(last).map_err(DatabaseError::from)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
         None => Ok(Some(database)),
     }
 }
 
-/// Passes each part of a database to `put`. Returns the size of its rows.
+/// Passes each part of a database to `put`. The node's log ends at `last`.
 pub(super) fn export(
     database: &DatabaseHandle,
+    last: LogIndex,
     mut put: impl FnMut(Bytes) -> io::Result<()>,
-) -> Result<u64, BackupError> {
-    let mut archive = database.archive().map_err(DatabaseError::from)?;
+) -> Result<(), BackupError> {
+    let mut archive = database.archive(last).map_err(DatabaseError::from)?;
     while let Some(part) = archive.next_part(PART_BYTES).map_err(DatabaseError::from)? {
         put(part)?;
     }
-    Ok(archive.row_bytes())
+    Ok(())
 }

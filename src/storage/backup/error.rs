@@ -72,6 +72,9 @@ pub enum BackupError {
     /// Some records cannot be read. Repair their replicas, or use [`OnGap::Continue`]. Discard the output.
     #[error("cannot back up {0}; to back up everything else, accept gaps (`--accept-gaps` in the CLI)")]
     Gap(Gap),
+    /// The state machine cannot continue from the backup, for this reason. Nothing was changed.
+    #[error("this binary cannot load the backup: {0}")]
+    Unloadable(Box<StartError>),
 }
 
 /// What a backup does when some records cannot be read.

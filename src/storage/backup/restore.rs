@@ -6,8 +6,8 @@ use std::io::Read;
 use super::error::{BackupError, Gap};
 use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
-use crate::application::state_machine::stored::DatabaseHandle;
-use crate::application::state_machine::{DatabaseError, Stored};
+use crate::application::state_machine::stored::{DatabaseHandle, IN_MEMORY};
+use crate::application::state_machine::{DatabaseError, RestoreError, Rules, StateMachine, Stored};
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
@@ -17,6 +17,7 @@ use crate::formation::FormationState;
 use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::{Copies, Metadata};
+use crate::raft::Snapshot;
 use crate::storage::{Owner, Storage, system_time};
 
 /// An open backup whose header has been validated.
@@ -28,6 +29,10 @@ pub struct Backup<R> {
     is_of_cluster: bool,
     wall: WallSeconds,
     database: Option<DatabaseHandle>,
+    /// The rules of that database, unless its state machine has loaded the backup.
+    unchecked: Option<Rules>,
+    /// The snapshot that replaces the log, if the database imports a state in memory.
+    imported: Option<Snapshot>,
     /// The ID of the independent cluster that it becomes.
     new_id: Option<ClusterId>,
 }
@@ -76,6 +81,8 @@ impl<R: Read> Backup<R> {
             is_of_cluster,
             wall: system_time(),
             database: None,
+            unchecked: None,
+            imported: None,
             new_id: None,
         })
     }
@@ -92,10 +99,29 @@ impl<R: Read> Backup<R> {
         self.durable().address_of(self.owner.node)
     }
 
+    /// Checks that the state machine with which the node will start can load the backup, and sets its database, if it has one.
+    ///
+    /// Keep the state machine until the restore has ended, and open a new one for the node. One from
+    /// [`Stored::open_with_import`] also accepts the backup of a state in memory.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Unloadable`] or [`BackupError::NeedsDatabase`] if it cannot. Nothing was changed.
+    pub fn for_machine(mut self, machine: &mut impl StateMachine) -> Result<Backup<R>, BackupError> {
+        self.database = machine.stored().map(|stored| stored.handle().clone());
+        self.unchecked = None;
+        self.check_database()?;
+        let is_in_memory = !self.reader.format.has_database;
+        self.imported = self.durable().load_into(machine, is_in_memory).map_err(unloadable)?;
+        Ok(self)
+    }
+
     /// Sets the database into which a state on disk is restored. The restore replaces everything in it.
+    ///
+    /// Prefer [`for_machine`](Self::for_machine), which can check more.
     #[must_use]
     pub fn with_database(self, stored: &Stored) -> Backup<R> {
-        Backup { database: Some(stored.handle().clone()), ..self }
+        Backup { database: Some(stored.handle().clone()), unchecked: Some(stored.rules()), ..self }
     }
 
     /// Makes the restore create an independent cluster, as for a [drill](crate::guide::backups#test-a-backup).
@@ -132,10 +158,21 @@ impl<R: Read> Backup<R> {
     ///
     /// # Errors
     ///
-    /// [`BackupError::NeedsDatabase`] if [`with_database`](Backup::with_database) is missing.
+    /// [`BackupError::NeedsDatabase`] if [`with_database`](Backup::with_database) is missing, and
+    /// [`BackupError::Unloadable`] if the backup is not for that database.
     pub fn check_database(&self) -> Result<(), BackupError> {
-        let lacks_database = self.reader.format.has_database && self.database.is_none();
-        if lacks_database { Err(BackupError::NeedsDatabase) } else { Ok(()) }
+        let has_database = self.reader.format.has_database;
+        if has_database && self.database.is_none() {
+            return Err(BackupError::NeedsDatabase);
+        }
+        let Some(rules) = &self.unchecked else { return Ok(()) };
+        let cluster_state = self.durable().cluster_state()?;
+        cluster_state.rules().map_or(Ok(()), |active| rules.check(active)).map_err(unloadable)?;
+        // A wrapper can add the database in a later version.
+        if !has_database && cluster_state.version() >= *rules.versions().end() {
+            return Err(unloadable(RestoreError(IN_MEMORY.to_owned())));
+        }
+        Ok(())
     }
 
     /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
@@ -174,6 +211,7 @@ impl<R: Read> Backup<R> {
             self.wall,
             (Origin::Restore, self.new_id),
         )?;
+        let recovery = self.imported.iter().fold(recovery, ForcedRecovery::with_import);
         Ok(copies.iter().fold(recovery, ForcedRecovery::with_copies))
     }
 
@@ -207,9 +245,10 @@ impl<R: Read> Backup<R> {
         if let Some(database) = database.as_ref().filter(|_| !self.reader.format.has_database) {
             database.reset().map_err(DatabaseError::from)?;
         }
+        let (mut restorer, durable) = (database.map(|database| database.restorer()), self.durable());
         let import = |part: &[u8]| {
-            let database = database.as_ref().ok_or(BackupError::NeedsDatabase)?;
-            Ok(database.import(part).map_err(DatabaseError::from)?)
+            let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
+            Ok(restorer.put(part, |index| Ok(durable.version_at(index)?)).map_err(DatabaseError::from)?)
         };
         let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
         for gap in &logs.gaps {
@@ -261,6 +300,10 @@ impl<R: Read> Backup<R> {
             }
         }
     }
+}
+
+fn unloadable(error: impl Into<StartError>) -> BackupError {
+    BackupError::Unloadable(Box::new(error.into()))
 }
 
 /// The partition logs that were restored so far.

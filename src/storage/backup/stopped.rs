@@ -67,7 +67,7 @@ pub fn back_up_with(
     })))?;
     let gaps = write_logs(storage, &logs, &metadata, on_gap, &mut writer)?;
     if let Some(handle) = handle {
-        database::export(&handle, |part| writer.put(&BackupFrame::Database(part)))?;
+        database::export(&handle, last, |part| writer.put(&BackupFrame::Database(part)))?;
     }
     writer.end()?;
     let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };

@@ -56,6 +56,9 @@ pub(super) struct Mutant {
     pub(super) replace: String,
     /// The test that finds it.
     pub(super) world: Stage,
+    /// Whether only a state on disk shows the bug. Other seeds are skipped.
+    #[serde(default)]
+    pub(super) on_disk: bool,
     /// Kind of fault that shows the bug. Seeds without one are skipped.
     #[serde(default)]
     pub(super) fault: Option<FaultKind>,

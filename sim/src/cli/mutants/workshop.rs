@@ -401,6 +401,7 @@ impl SourceCopy {
             hunt.args(["--from", &FIRST_SHORT.to_string()]);
             hunt.args(["--runs", &runs.to_string()]).args(self.measures_cost.then_some("--jobs=1"));
         }
+        hunt.args(mutant.on_disk.then_some("--on-disk"));
         if let Some(kind) = mutant.fault.filter(|_| without.is_none()) {
             hunt.args(["--only", kind.name()]);
         }

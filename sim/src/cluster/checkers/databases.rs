@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::state_machine::{Context, StateGap, StateMachine, Stored};
+use rivven_cluster::state_machine::{Context, StateGap, StateMachine};
 
 use super::{Rule, Verdict, broken};
 use crate::cluster::storage::block_device::Device;
@@ -18,19 +18,14 @@ use crate::cluster::workload::recorded::Change;
 pub struct Contents {
     calls: u64,
     /// Index of the last call.
-    index: LogIndex,
+    pub(super) index: LogIndex,
     rows: BTreeMap<Bytes, Bytes>,
 }
 
 impl Contents {
     /// Reads the database of a state machine. Returns `None` if it has none, or if that is incomplete or fails.
     pub fn of(machine: &impl StateMachine) -> Option<Contents> {
-        let ((calls, index, view), mut rows) = (machine.stored()?.contents()?, BTreeMap::new());
-        let mut add = |key: &[u8], value: &[u8]| {
-            rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            true
-        };
-        view.rows(None, &mut add).ok()?;
+        let (calls, index, rows) = machine.stored()?.contents()?;
         Some(Contents { calls, index, rows })
     }
 }
@@ -41,6 +36,8 @@ pub struct Databases {
     calls: BTreeMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
     with_state: BTreeSet<u64>,
+    /// Index before which no further call reaches a database, because the cluster has continued with a survivor's rows.
+    adopted_until: LogIndex,
 }
 
 impl Databases {
@@ -48,6 +45,9 @@ impl Databases {
     pub(crate) fn changed(&mut self, node: u64, changes: &[(Context, Change)]) {
         self.with_state.extend(changes.first().map(|_| node));
         for of_entry in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
+            if of_entry[0].0.index < self.adopted_until {
+                continue;
+            }
             let known = self.calls.entry(of_entry[0].0.index).or_default();
             if known.len() < of_entry.len() {
                 *known = of_entry.to_vec();
@@ -73,20 +73,38 @@ impl Databases {
 
     /// Forgets the calls after an index, because the cluster continues with a node that may lack them.
     pub fn forget_after(&mut self, index: LogIndex) {
-        self.calls.split_off(&index.next());
+        self.calls.split_off(&index.next().max(self.adopted_until));
+    }
+
+    /// Keeps only the calls that a survivor's rows have. The log continues at `until`.
+    pub fn adopt(&mut self, app: &impl Application, rows: &Contents, until: LogIndex) {
+        let made = self.replay(app, rows).map_or(0, |(_, made)| made);
+        self.calls.split_off(&rows.index.next());
+        self.calls.entry(rows.index).or_default().truncate(made);
+        self.adopted_until = until;
+    }
+
+    /// Makes the calls that a database claims to have on a new one. Returns its contents, and the number of calls of the last entry.
+    fn replay(&self, app: &impl Application, found: &Contents) -> Option<(Contents, usize)> {
+        let (mut oracle, mut version, mut made) =
+            (app.machine_on(app.releases(), Device::default()).ok()?, 1, 0);
+        for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
+            // A survivor raises its rows to the version of its log.
+            let is_raised = core::mem::replace(&mut version, context.version) < context.version;
+            let raise = (is_raised && context.index == self.adopted_until).then_some(&Change::Raise);
+            for change in raise.into_iter().chain([change]) {
+                if context.index < found.index || Contents::of(&oracle)?.calls < found.calls {
+                    change.make(context, &mut oracle);
+                    made += usize::from(context.index == found.index);
+                }
+            }
+        }
+        Some((Contents::of(&oracle)?, made))
     }
 
     /// Checks what a node has found in its database when it started.
     pub fn check(&self, app: &impl Application, node: u64, found: &Contents) -> Verdict {
-        let Ok(mut oracle) = app.machine_on(app.releases(), Device::default()) else { return Ok(()) };
-        let calls_of =
-            |oracle: &dyn StateMachine| oracle.stored().and_then(Stored::contents).map(|(calls, ..)| calls);
-        for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
-            if context.index < found.index || calls_of(&oracle) < Some(found.calls) {
-                change.make(context, &mut oracle);
-            }
-        }
-        let Some(expected) = Contents::of(&oracle).filter(|expected| expected != found) else {
+        let Some((expected, _)) = self.replay(app, found).filter(|(expected, _)| expected != found) else {
             return Ok(());
         };
         let claim = format!(

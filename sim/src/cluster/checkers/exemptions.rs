@@ -36,7 +36,6 @@ impl fmt::Display for Ground {
 }
 
 const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
-const STATE_ON_DISK: Ground = Ground::Open("state on disk for SQL");
 const ACCESS: Ground = Ground::Open("rights and certificates that change");
 const ALL_CALLS: Ground = Ground::Open("one generator and one model for all calls");
 
@@ -128,8 +127,9 @@ exemptions! {
     WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end" OPERATIONS,
     SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
-    SurvivorLacksState "a survivor without its state ends the run" STATE_ON_DISK,
-    UnboundedStorage "disks and memory have no bound" STATE_ON_DISK,
+    SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
+        manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
+    UnboundedStorage "memory has no bound" ALL_CALLS,
     HoldersKeepRights "lock holders and producers keep their rights" ACCESS,
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" ALL_CALLS,
     UnevenClocks "timing is not judged after a clock has jumped or drifted" ALL_CALLS,

@@ -151,6 +151,7 @@ use self::promises::Promises;
 use self::read_indexes::ReadIndexes;
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
+pub(crate) use self::resources::LogUsage;
 use self::service::Service;
 use self::steps::Steps;
 use crate::kit::rule::broken;
@@ -377,6 +378,28 @@ impl Checkers {
     /// Records that the database of a node was replaced, or has failed.
     pub fn database_changed(&mut self, node: u64) {
         self.databases.may_lack_state(node);
+    }
+
+    /// Records the rows of a survivor whose log does not lead to them. [`continues_alone`](Self::continues_alone) follows.
+    pub(crate) fn adopts_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
+        let (Some(rows), Some(until)) = (rows, durable.continues_at()) else { return };
+        self.databases.adopt(app, &rows, until);
+        self.commands.adopts_rows(rows.index, until);
+    }
+
+    /// Checks that the journal of a node is no longer than its size and its readers allow.
+    pub(crate) fn measure_journal<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
+        if let Some(stored) = machine.state_machine().stored().filter(|_| !machine.lacks_state())
+            && let Some(excess) = stored.excess_journal_bytes()
+        {
+            let verdict = Resources.journal(node, excess, machine.health().state_bytes_sent);
+            self.judge(Rule::Resources, verdict);
+        }
+    }
+
+    /// Checks the size of the data directory of an idle node.
+    pub(crate) fn measure_log(&mut self, node: u64, usage: LogUsage) {
+        self.judge(Rule::Resources, Resources.log(node, usage));
     }
 
     /// Returns whether the cluster has continued with one node.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{own_command, own_query};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL_FIRST;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
@@ -30,8 +31,19 @@ impl Oracle {
         let mut seen = BTreeSet::new();
         let mut queries = queries(history);
         queries.retain(|index, _| !commands.may_be_lost(*index));
+        let lacks = |index| commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index));
+        for (_, queries) in queries.iter_mut().filter(|(index, _)| lacks(**index)) {
+            queries.retain(|query| app.coordinates() && !query.call.bytes().starts_with(&own_query(&[])));
+        }
         let mut latest = (0, Ticket { client: 0, operation: 0 });
-        for Executed { index, command: ticketed, version: in_force, .. } in commands.in_order() {
+        let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
+        let ahead =
+            commands.adopted.iter().flat_map(|rows| &rows.ahead).filter(|it| is_for_database(app, it));
+        let before = commands
+            .in_order()
+            .filter(|it| it.index < until && !(lacks(it.index) && is_for_database(app, it)));
+        let after = commands.in_order().filter(|it| it.index >= until);
+        for Executed { index, command: ticketed, version: in_force, .. } in before.chain(ahead).chain(after) {
             let index = *index;
             let later = queries.split_off(&index);
             judge_queries(&machine, &queries, &mut latest)?;
@@ -67,6 +79,11 @@ impl Oracle {
         }
         judge_queries(&machine, &queries, &mut latest)
     }
+}
+
+fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
+    let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
+    !app.coordinates() || bare.starts_with(&own_command(&[]))
 }
 
 /// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.

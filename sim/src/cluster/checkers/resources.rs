@@ -1,10 +1,11 @@
-//! (Ours, resources) Queues, batches and steps stay within their limits.
+//! (Ours, resources) Queues, batches, steps and disks stay within their limits.
 //!
-//! The limits are generous. They separate unbounded growth from a short peak.
+//! Those of disks are the formulas of the manual. The others are generous, and separate unbounded growth from a short peak.
 
 use rivven_cluster::effort;
+use rivven_cluster::knobs::Knob;
 use rivven_cluster::node::WriteBatch;
-use rivven_cluster::primitives::saturating_u32;
+use rivven_cluster::primitives::{saturating_u32, to_u64};
 
 use super::{Rule, Verdict, broken};
 
@@ -15,6 +16,16 @@ const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 
 /// Maximum work of one step, in units of [`effort::UNIT`]: about 20 ms.
 const EFFORT_MAX: u64 = 200_000;
+
+/// The size of a data directory, and what the manual's formula for it depends on, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogUsage {
+    pub(crate) used: u64,
+    pub(crate) records: u64,
+    pub(crate) state: u64,
+    pub(crate) snapshot_bytes: u64,
+    pub(crate) segment: u64,
+}
 
 /// The rule. It has no state.
 #[derive(Clone, Default)]
@@ -41,6 +52,36 @@ impl Resources {
         )
     }
 
+    /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
+    /// the row after each piece.
+    pub fn journal(&self, node: u64, excess: u64, sent: u64) -> Verdict {
+        let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
+        if excess <= limit {
+            return Ok(());
+        }
+        broken(
+            Rule::Resources,
+            format!(
+                "the journal of node {node} is {excess} bytes too long, but readers may retain only {limit}"
+            ),
+        )
+    }
+
+    /// Checks a data directory against "Disk space" in the manual's limits.
+    pub(crate) fn log(&self, node: u64, usage: LogUsage) -> Verdict {
+        let LogUsage { used, records, state, snapshot_bytes, segment } = usage;
+        let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
+        let limit =
+            2 * records + 3 * segment + entries + (9 * segment).max(entries + 5 * segment) + 2 * state;
+        if used <= limit {
+            return Ok(());
+        }
+        broken(
+            Rule::Resources,
+            format!("the data directory of node {node} may have {limit} bytes: {usage:?}"),
+        )
+    }
+
     /// Checks the size of a batch that `node` writes.
     pub fn write(&self, node: u64, batch: &WriteBatch) -> Verdict {
         let bytes: usize = batch.entries.iter().map(|entry| entry.length()).sum();
@@ -64,6 +105,13 @@ mod tests {
         assert!(Resources.settled(1, OUTPUTS_MAX + 1).is_err());
         assert_eq!(Resources.works(1, EFFORT_MAX), Ok(()));
         assert!(Resources.works(1, EFFORT_MAX + 1).is_err());
+        assert!(
+            Resources.journal(1, 17 << 20, 1 << 20).is_ok() && Resources.journal(1, 17 << 20, 0).is_err()
+        );
+        let usage = LogUsage { used: 1502, records: 100, state: 1, snapshot_bytes: 50, segment: 100 };
+        assert!(
+            Resources.log(1, usage).is_ok() && Resources.log(1, LogUsage { used: 1503, ..usage }).is_err()
+        );
         let mut large = entry(2, 2, "");
         large.content = Content::Command(Bytes::from(vec![0; BATCH_BYTES_MAX + 1]));
         assert!(Resources.write(1, &batch(vec![large])).is_err());

@@ -30,8 +30,27 @@ pub struct StateMachineSafety {
     installed: BTreeMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost: Option<(LogIndex, LogIndex)>,
+    pub(super) adopted: Option<AdoptedRows>,
     /// Whether no command has a ticket, whatever its first bytes are.
     is_without_tickets: bool,
+}
+
+/// The database of a survivor that was fetching its state, with which the cluster has continued.
+#[derive(Clone)]
+pub(super) struct AdoptedRows {
+    /// Index up to which the rows and the survivor's log have the same commands.
+    shared: LogIndex,
+    /// Index at which the log continues.
+    pub(super) until: LogIndex,
+    /// The commands up to the last index of the rows that the log has lost.
+    pub(super) ahead: Vec<Executed>,
+}
+
+impl AdoptedRows {
+    /// Returns whether the command of the log at this index has not reached the rows.
+    pub(super) fn lacks(&self, index: LogIndex) -> bool {
+        self.shared < index && index < self.until
+    }
 }
 
 /// Puts commands and their results into words, for a violation. By default, their bytes are shown.
@@ -73,11 +92,20 @@ impl StateMachineSafety {
     /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
     /// after that, up to `last`, are lost.
     pub fn continues_alone(&mut self, shared: LogIndex, last: LogIndex) {
+        if let Some(rows) = self.adopted.as_mut().filter(|rows| rows.shared > shared) {
+            rows.ahead = self.executed.range(shared.next()..=rows.shared).map(|(_, it)| it.clone()).collect();
+            rows.shared = shared;
+        }
         for lost in self.executed.split_off(&shared.next()).into_values() {
             self.places.remove(&xxh3_128(&lost.command));
         }
         self.reached.clear();
         self.lost = Some((shared, last));
+    }
+
+    /// Records that the survivor's database ends at `last`, whatever its log has before `until`.
+    pub(super) fn adopts_rows(&mut self, last: LogIndex, until: LogIndex) {
+        self.adopted = Some(AdoptedRows { shared: last, until, ahead: Vec::new() });
     }
 
     /// Checks whether the command at an index may have been lost after its client received the answer.
@@ -130,7 +158,9 @@ impl StateMachineSafety {
             return violation(format!("node {other} left out the command at index {index}"));
         }
         let first = self.executed.entry(index).or_insert_with(|| executed.clone());
-        if first != executed && !reject_alike(first, executed) {
+        let is_skipped =
+            self.adopted.as_ref().is_some_and(|rows| index < rows.until) && executed.answer.is_empty();
+        if first != executed && !is_skipped && !reject_alike(first, executed) {
             return violation(difference(app, node, first, executed, self.is_without_tickets));
         }
         if self.is_without_tickets || Ticket::unwrap(command).is_none() {

@@ -13,6 +13,9 @@ use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 3000;
+/// Capacity of the disk of a database, and of one that clients fill, in bytes.
+const CAPACITY: u64 = 32 * 1024 * 1024;
+const SMALL_CAPACITY: u64 = 4 * 1024 * 1024;
 
 /// Decides whether the built-in ledger is on disk, and with which limits.
 pub fn add_database(
@@ -28,7 +31,13 @@ pub fn add_database(
         return;
     }
     let journal_bytes = *pick(stream, &[0, 0, 2000, 1 << 30]);
-    shape.on_disk = Some(OnDisk { journal_bytes, transfer_rate: *pick(stream, &[20_000, 1 << 30]) });
+    shape.on_disk = Some(OnDisk {
+        journal_bytes,
+        transfer_rate: *pick(stream, &[20_000, 1 << 30]),
+        capacity: CAPACITY,
+        fills: false,
+        copies_file: false,
+    });
     shape.offloads = true;
     if stream.chance(2, 3) {
         // A copy of the ledger then takes several pieces.
@@ -50,5 +59,51 @@ pub fn add_database(
         let (begins, ends) = plan.period(4000);
         let by = *pick(plan.stream, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
         plan.add(begins, ends, Fault::WrongDatabase { node, by });
+    }
+}
+
+/// Decides how a ledger on disk is copied, and what makes it short of space.
+pub fn add_scarcity(
+    kind: Kind,
+    stream: &mut Stream,
+    world: WorldKind,
+    shape: &mut Shape,
+    faults: &mut Vec<Window>,
+) {
+    let Some(mut limits) = shape.on_disk else { return };
+    let is_plain = matches!(kind, Kind::Short | Kind::Long | Kind::Redb);
+    if is_plain {
+        shape.set_knob(Knob::ReaderBytes, *pick(stream, &[300, 3000]));
+    }
+    limits.fills = kind == Kind::Short
+        && world == WorldKind::Pure
+        && shape.program != Program::MapUpgrade
+        && stream.chance(1, 5);
+    limits.copies_file = !limits.fills && stream.chance(1, 3);
+    if limits.fills || limits.copies_file {
+        limits.transfer_rate = 1 << 30;
+    }
+    if limits.fills {
+        limits.capacity = SMALL_CAPACITY;
+        shape.snapshot_part_bytes = 16 * 1024;
+    }
+    shape.on_disk = Some(limits);
+    let is_loss = |window: &&Window| matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore);
+    if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
+        faults.iter().find(is_loss)
+    {
+        Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).fetch_at(node, begins);
+    }
+}
+
+impl Plan<'_> {
+    /// Cuts a node off until shortly before a time, so that it probably fetches its state then. Returns when it is back.
+    pub(super) fn fetch_at(&mut self, node: u64, at: u64) -> u64 {
+        self.shape.snapshot_entries = *pick(self.stream, &[1, 2, 5]);
+        self.shape.retained_entries = 0;
+        self.shape.snapshot_part_bytes = 100;
+        let returns = at - self.stream.between(50, 500);
+        self.add(returns - 2500, returns, Fault::Isolation { node });
+        returns
     }
 }

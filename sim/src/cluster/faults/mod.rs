@@ -8,7 +8,7 @@ mod procedures;
 mod strikes;
 mod trials;
 
-pub use self::database::add_database;
+pub use self::database::{add_database, add_scarcity};
 pub(crate) use self::draw::of_tape;
 pub use self::draw::{budget, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::machine::add_machine;

@@ -135,6 +135,9 @@ marks! {
     SnapshotRepaired "a node saved its damaged snapshot again",
     Superseded "a lost node returned, and stopped for a later generation",
     OnlyDeletions "a node started on a full disk",
+    DatabaseFull "a command was rejected, because the databases had filled their disks",
+    ReaderDropped "a reader of a database was dropped, because it retained too much",
+    DatabaseAdopted "a cluster continued from a survivor that was fetching its state",
     InputsBatched "a node got several inputs before it was drained",
     LinkQueued "a message waited for the bandwidth of its link",
     LeftGracefully "a node was shut down gracefully",
@@ -206,6 +209,9 @@ impl Mark {
                     | Mark::SnapshotRepaired
                     | Mark::Superseded
                     | Mark::OnlyDeletions
+                    | Mark::DatabaseFull
+                    | Mark::ReaderDropped
+                    | Mark::DatabaseAdopted
                     | Mark::InputsBatched
                     | Mark::LinkQueued
                     | Mark::VersionRaised
@@ -296,6 +302,8 @@ impl Coverage {
             Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
             Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
             Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
+            Output::Event(Event::ReaderDropped { .. }) => self.note(Mark::ReaderDropped),
+            Output::Event(Event::DatabaseAdopted { .. }) => self.note(Mark::DatabaseAdopted),
             Output::Event(Event::Resigning { .. }) => self.note(Mark::Resigned),
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
             // The messages about a state on disk are at index 0, and have their kind as the length.

@@ -27,6 +27,15 @@ pub struct OnDisk {
     pub journal_bytes: u64,
     /// Limit on the rate of a transfer, in bytes per second.
     pub transfer_rate: u64,
+    /// Capacity of the database's disk in bytes, or 0 if the node has no directory there.
+    #[serde(default)]
+    pub capacity: u64,
+    /// Whether clients fill that disk.
+    #[serde(default)]
+    pub fills: bool,
+    /// Whether the database is copied as a file.
+    #[serde(default)]
+    pub copies_file: bool,
 }
 
 /// A period in which a part of the workload pauses while the other part continues.

@@ -108,6 +108,7 @@ impl Scenario {
         shape.backs_up = world == WorldKind::Pure && root.stream("backups", 0).chance(1, 6);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
         faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
+        faults::add_scarcity(kind, &mut root.stream("scarcity", 0), world, &mut shape, &mut faults);
         shape.is_monitored = true;
         shape.has_priorities = root.stream("priorities", 0).chance(1, 5);
         faults::add_trial(kind, root, world, &mut shape, &mut faults);

@@ -151,6 +151,7 @@ mod tests {
             without: BTreeSet::new(),
             only: BTreeSet::new(),
             ignored: BTreeSet::new(),
+            only_on_disk: false,
             stops_at_violation: false,
             has_hashes: false,
         };

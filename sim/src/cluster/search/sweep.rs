@@ -34,6 +34,9 @@ pub struct Order {
     /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
     #[serde(default)]
     pub only: BTreeSet<FaultKind>,
+    /// Whether a seed is skipped unless its state is in a database.
+    #[serde(default)]
+    pub only_on_disk: bool,
     /// Invariants that are not checked.
     pub ignored: BTreeSet<Rule>,
     /// Whether the sweep stops after the first violation.
@@ -175,13 +178,16 @@ impl Summary {
 
 /// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
 pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
-    let is_selection = !order.only.is_empty();
+    let is_selection = !order.only.is_empty() || order.only_on_disk;
     let summary = Mutex::new(Summary { is_selection, ignored: order.ignored.clone(), ..Summary::default() });
     let seeds = order.from..order.from.saturating_add(order.seeds);
     each_seed(seeds, order.shard, order.jobs, |seed| {
         let scenario = Scenario::draw_without(seed, order.world, &order.without);
         let is_wanted = |window: &Window| order.only.contains(&window.fault.kind());
         if !order.only.is_empty() && !scenario.faults.iter().any(is_wanted) {
+            return true;
+        }
+        if order.only_on_disk && scenario.shape.on_disk.is_none() {
             return true;
         }
         let is_untraced = !order.has_hashes;

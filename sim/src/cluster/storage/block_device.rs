@@ -3,7 +3,8 @@
 //! redb runs on it unchanged, as on a Linux file. Writes are visible immediately, stay in the
 //! [page cache](crate::cluster::storage::page_cache) until they are synced, and take [time](crate::cluster::storage::busy_disk).
 //!
-//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot.
+//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot. Its disk also has
+//! [named files](Device::files), which share its capacity, its faults and the moment at which a process ends.
 
 use core::fmt;
 use std::io;
@@ -18,6 +19,7 @@ use rivven_cluster::rng::Stream;
 pub use super::busy_disk::{DiskFaults, Loss};
 use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
 use crate::cluster::storage::content::Content;
+use crate::cluster::storage::folder::{Image, SimFolder};
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
 pub use crate::kit::faults::Cut;
 use crate::kit::runtime::choice::below;
@@ -36,11 +38,20 @@ pub enum Command {
 }
 
 /// The device of one node. It outlives the processes of the node; each new process attaches to it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Device {
     disk: Arc<Mutex<BusyDisk<CachedFile>>>,
     /// Number of processes that had ended when this process attached.
     attachment: u64,
+    files: SimFolder,
+    /// For each recent command of the device, the number of recent changes of the files before it.
+    order: Arc<Mutex<Vec<usize>>>,
+}
+
+impl Default for Device {
+    fn default() -> Device {
+        Device { disk: Arc::default(), attachment: 0, files: SimFolder::existing(), order: Arc::default() }
+    }
 }
 
 impl Contents for CachedFile {
@@ -81,12 +92,33 @@ impl Device {
     /// Attaches a new process to the device.
     pub fn attach(&self) -> Device {
         let attachment = lock(&self.disk).ended;
-        Device { disk: Arc::clone(&self.disk), attachment }
+        Device { attachment, files: self.files.attach(), ..self.clone() }
+    }
+
+    /// Returns the directory on the same disk. Its methods are those of [`Folder`](rivven_cluster::driver::Folder).
+    pub fn files(&self) -> SimFolder {
+        self.files.clone()
+    }
+
+    /// Limits the bytes of the device and the files together. There is no limit by default.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.files.set_capacity(to_usize(bytes));
+    }
+
+    /// Returns the space that the device takes on its disk.
+    pub(crate) fn allocated_bytes(&self) -> u64 {
+        to_u64(lock(&self.disk).now().seen().allocated())
+    }
+
+    fn measure(&self) {
+        self.files.set_beside(to_usize(self.allocated_bytes()));
     }
 
     /// Reports all commands as done. Unsynced writes can still be lost.
     pub fn settle(&self) {
         lock(&self.disk).settle();
+        lock(&self.order).clear();
+        self.files.settle();
     }
 
     /// Returns the current faults of the device. A fault that hits once clears itself.
@@ -97,15 +129,20 @@ impl Device {
     /// Sets the faults of the device.
     pub fn set_disk_faults(&self, disk_faults: DiskFaults) {
         lock(&self.disk).disk_faults = disk_faults;
+        self.files.set_disk_faults(disk_faults);
     }
 
     /// Ends the process at a random point of its recent commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
-        let mut disk = lock(&self.disk);
-        let after = below(random, disk.pending() + 1);
-        disk.cut_after(after, cut, random)
+        let order = core::mem::take(&mut *lock(&self.order));
+        let done = below(random, order.len() + self.files.pending() + 1);
+        let own = order.iter().enumerate().filter(|(own, of_files)| own + *of_files < done).count();
+        let mut loss = lock(&self.disk).cut_after(own, cut, random);
+        loss += self.files.cut_after(done - own, cut, &mut random.clone());
+        self.measure();
+        loss
     }
 
     /// Creates the store of `owner` if the device is empty.
@@ -134,6 +171,13 @@ impl Device {
     /// Replaces the contents. An empty image empties the device.
     pub fn replace(&self, image: Content) {
         lock(&self.disk).replace(CachedFile::of(image));
+        self.settle();
+        self.measure();
+    }
+
+    pub(crate) fn replace_files(&self, image: Image) {
+        self.files.replace(image);
+        self.files.keep_own_name();
     }
 
     /// Flips a few stored bits permanently. Returns how many.
@@ -168,6 +212,10 @@ impl Device {
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        if let Command::Write(offset, data) = &command {
+            self.files.allocate_beside(disk.now().seen().growth(*offset..offset + data.len()))?;
+        }
+        lock(&self.order).push(self.files.pending());
         disk.push(command);
         Ok(())
     }
@@ -198,11 +246,14 @@ impl StorageBackend for Device {
     }
 
     fn set_len(&self, length: u64) -> Result<(), io::Error> {
-        self.push(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))
+        self.push(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))?;
+        self.measure();
+        Ok(())
     }
 
     fn sync_data(&self) -> Result<(), io::Error> {
         let mut disk = self.reachable()?;
+        lock(&self.order).push(self.files.pending());
         if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
             let drops_pages = disk.disk_faults.drops_pages;
             disk.push(Command::FailedSync(drops_pages));

@@ -47,6 +47,16 @@ impl Content {
         true
     }
 
+    /// Returns the bytes of the pages that were written. The others are holes, which take no space.
+    pub(crate) fn allocated(&self) -> usize {
+        self.pages.iter().filter(|page| !is_hole(page)).count() * PAGE_BYTES
+    }
+
+    /// Returns the bytes that a write of this range would allocate.
+    pub(crate) fn growth(&self, range: Range<usize>) -> usize {
+        pages_of(&range).filter(|page| self.pages.get(*page).is_none_or(is_hole)).count() * PAGE_BYTES
+    }
+
     /// Returns a copy of these bytes. The file must have them.
     #[must_use]
     pub fn copy(&self, range: Range<usize>) -> Bytes {
@@ -93,6 +103,10 @@ impl Content {
             self.write(place, &Bytes::copy_from_slice(&[self[place] ^ bits]));
         }
     }
+}
+
+fn is_hole(page: &Bytes) -> bool {
+    page.as_ptr() == ZEROS.as_ptr()
 }
 
 impl From<Vec<u8>> for Content {

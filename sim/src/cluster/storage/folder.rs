@@ -38,6 +38,22 @@ struct Space {
     capacity: Option<usize>,
     /// Whether a write has failed because of it.
     has_refused: bool,
+    /// Bytes of a block device on the same disk.
+    beside: usize,
+}
+
+impl Space {
+    fn free(&self, files: &Files) -> Option<usize> {
+        self.capacity.map(|capacity| capacity.saturating_sub(files.used() + self.beside))
+    }
+
+    fn admit(&mut self, files: &Files, growth: usize) -> io::Result<()> {
+        if growth > 0 && self.free(files).is_some_and(|free| free < growth) {
+            self.has_refused = true;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
 }
 
 /// File names, with the ID of each file.
@@ -77,6 +93,7 @@ enum FileOperation {
     SyncNames,
     SyncOwnName,
     Write(u64, usize, Bytes),
+    SetLength(u64, usize),
     SyncFile(u64),
     FailSync(u64, bool),
 }
@@ -148,6 +165,17 @@ impl SimFolder {
     pub(crate) fn duplicate(&self) -> SimFolder {
         let files = lock(&self.disk).now().clone();
         SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(files))), ..SimFolder::default() }
+    }
+
+    /// Creates an empty folder that no power loss removes.
+    pub(super) fn existing() -> SimFolder {
+        let folder = SimFolder::default();
+        folder.keep_own_name();
+        folder
+    }
+
+    pub(super) fn keep_own_name(&self) {
+        lock(&self.disk).change(|files| files.is_named = true);
     }
 
     /// Replaces the contents.
@@ -232,6 +260,22 @@ impl SimFolder {
         lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
     }
 
+    pub(super) fn set_capacity(&self, bytes: usize) {
+        lock(&self.space).capacity = Some(bytes);
+    }
+
+    /// Takes space for the block device on the same disk.
+    pub(super) fn allocate_beside(&self, bytes: usize) -> io::Result<()> {
+        let (disk, mut space) = (lock(&self.disk), lock(&self.space));
+        space.admit(disk.now(), bytes)?;
+        space.beside += bytes;
+        Ok(())
+    }
+
+    pub(super) fn set_beside(&self, bytes: usize) {
+        lock(&self.space).beside = bytes;
+    }
+
     /// Checks whether that limit has refused a write.
     pub(crate) fn has_lacked_room(&self) -> bool {
         lock(&self.space).has_refused
@@ -260,13 +304,9 @@ impl SimFolder {
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut space = lock(&self.space);
-        if let (FileOperation::Write(file, offset, bytes), Some(capacity)) = (&what, space.capacity) {
-            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
-            if growth > 0 && disk.now().used() + growth > capacity {
-                space.has_refused = true;
-                return Err(io::ErrorKind::StorageFull.into());
-            }
+        if let FileOperation::Write(file, offset, bytes) = &what {
+            lock(&self.space)
+                .admit(disk.now(), (offset + bytes.len()).saturating_sub(disk.now().length(*file)))?;
         }
         if let (FileOperation::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by)
         {
@@ -391,6 +431,7 @@ impl Contents for Files {
                 self.last_write = (*file, *offset, bytes.len());
                 self.file(*file).write(*offset, bytes);
             }
+            FileOperation::SetLength(file, length) => self.file(*file).set_length(*length),
             FileOperation::SyncFile(file) => self.file(*file).sync(),
             FileOperation::FailSync(file, drops_pages) => self.file(*file).fail_sync(*drops_pages),
         }
@@ -408,6 +449,7 @@ impl Contents for Files {
             FileOperation::Name(_)
             | FileOperation::SyncNames
             | FileOperation::SyncOwnName
+            | FileOperation::SetLength(..)
             | FileOperation::SyncFile(_)
             | FileOperation::FailSync(..) => 0,
         }
@@ -478,11 +520,8 @@ impl Folder for SimFolder {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let capacity = lock(&self.space).capacity;
-        Some(
-            capacity
-                .map_or(u64::MAX, |capacity| to_u64(capacity.saturating_sub(lock(&self.disk).now().used()))),
-        )
+        let disk = lock(&self.disk);
+        Some(lock(&self.space).free(disk.now()).map_or(u64::MAX, to_u64))
     }
 
     fn place(&self) -> String {
@@ -491,6 +530,17 @@ impl Folder for SimFolder {
 
     fn share(&self) -> SimFolder {
         self.clone()
+    }
+}
+
+impl SimFile {
+    /// Truncates the file, or extends it with zeros.
+    ///
+    /// # Errors
+    ///
+    /// The fault of the disk.
+    pub fn set_length(&mut self, length: u64) -> io::Result<()> {
+        self.folder.change(FileOperation::SetLength(self.file, to_usize(length)))
     }
 }
 

@@ -11,6 +11,7 @@
 //! | [`admin`] | an administrator who constantly changes topics and placement |
 //! | `backups` | an operator who backs up the running cluster |
 //! | `blunders` | a client and an operator whose requests must all fail |
+//! | `hoarder` | clients that fill the disks of the databases |
 //! | `monitor` | an operator who polls the health, and clients that keep a lease or a session |
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
@@ -26,6 +27,7 @@ pub(crate) mod embedder;
 pub(crate) mod formats;
 pub mod group;
 pub mod history;
+mod hoarder;
 pub mod ledger;
 mod marks;
 mod monitor;

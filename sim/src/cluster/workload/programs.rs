@@ -8,7 +8,8 @@ use tokio::task::JoinSet;
 use super::app::Application;
 use super::stage::{WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::{
-    admin, backups, blunders, coordination, embedder, group, monitor, operator, procedures, records, tenants,
+    admin, backups, blunders, coordination, embedder, group, hoarder, monitor, operator, procedures, records,
+    tenants,
 };
 use crate::cluster::checkers::Exemption;
 use crate::cluster::scenario::{Scenario, WorldKind};
@@ -69,6 +70,11 @@ impl Programs {
         }
         if shape.has_long_session {
             all.push(Box::pin(monitor::open_long_session(actor())));
+        }
+        if app.has_hoarders() {
+            for _ in 0..hoarder::COUNT {
+                all.push(Box::pin(hoarder::fill_disks(actor())));
+            }
         }
         if shape.blunders {
             all.push(Box::pin(blunders::commit(actor())));

@@ -182,6 +182,11 @@ impl<M> Recorded<M> {
         self.changes.as_ref().map(RefCell::take).unwrap_or_default()
     }
 
+    /// Returns whether it has restored a snapshot that the checkers do not know of yet.
+    pub(crate) fn has_restored(&self) -> bool {
+        self.condition.get().has_restored
+    }
+
     /// Returns whether it has restored a snapshot since the last call.
     pub(crate) fn take_restored(&self) -> bool {
         let has_restored = self.condition.get().has_restored;

@@ -2,13 +2,14 @@
 
 use rivven_cluster::driver::Owner;
 use rivven_cluster::driver::backup::{BackupError, verify_database};
+use rivven_cluster::node::Durable;
 use rivven_cluster::rng::Stream;
-use rivven_cluster::state_machine::{DatabaseError, StateMachine};
+use rivven_cluster::state_machine::{DatabaseError, StateMachine, Stored};
 use rivven_cluster::time::WallSeconds;
 
-use super::disk::{DatabaseDisk, NodeDisk};
+use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
+use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
-use crate::cluster::storage::content::Content;
 use crate::cluster::storage::offline::{Copy, Held, power_loss};
 use crate::cluster::workload::app::Application;
 
@@ -20,15 +21,15 @@ pub(super) fn is_on_disk(app: &impl Application) -> bool {
 impl DatabaseDisk {
     /// Opens the state machine of a release. A new database is created atomically, and an operator deletes a corrupt one.
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
-        let faults = self.device.disk_faults();
+        let faults = self.device.disk_faults().or(self.device.files().disk_faults());
         self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
-        let is_new = self.device.image().is_empty();
+        let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
         self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
         self.settle();
         if machine.is_err() && (is_new || (self.may_be_corrupt && !self.may_fail)) {
             self.may_fail |= self.may_be_corrupt;
-            self.replace(Content::default());
+            self.replace(DatabaseImage::default());
         }
         machine
     }
@@ -51,12 +52,20 @@ impl DatabaseDisk {
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
-    pub(super) fn image(&self) -> Content {
-        self.device.image()
+    /// Records that the node has restored a snapshot, which syncs the state that it had.
+    pub(super) fn has_restored(&mut self, stored: &Stored) {
+        self.settle();
+        self.keeps_state |= stored.can_keep_state();
     }
 
-    pub(super) fn replace(&self, image: Content) {
-        self.device.replace(image);
+    pub(super) fn image(&self) -> DatabaseImage {
+        DatabaseImage { blocks: self.device.image(), files: self.device.files().image() }
+    }
+
+    pub(super) fn replace(&mut self, image: DatabaseImage) {
+        self.device.replace(image.blocks);
+        self.device.replace_files(image.files);
+        self.keeps_state = false;
     }
 }
 
@@ -75,14 +84,14 @@ impl NodeDisk {
         result
     }
 
-    /// Backs the node up. Returns `None` if it is fetching its state.
+    /// Backs the node up. Returns `None` if it has no state yet.
     pub(super) fn back_up_as(
         &mut self,
         binary: (&impl Application, u16),
         owner: &Owner,
     ) -> Option<Result<Copy, BackupError>> {
         Some(self.with_machine(binary, |disk, machine| disk.back_up(owner, machine)))
-            .filter(|copy| !lacks_state(copy))
+            .filter(|copy| !self.may_lack_state(copy))
     }
 
     /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
@@ -96,16 +105,36 @@ impl NodeDisk {
         self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))
     }
 
-    /// Returns whether the node could continue alone. It cannot while it is fetching its state.
+    /// Returns whether the node must be able to continue alone.
     pub(super) fn has_state(&mut self, binary: (&impl Application, u16), owner: &Owner) -> bool {
         let verify = |disk: &mut NodeDisk, machine: &mut dyn StateMachine| {
             verify_database(&disk.read_all(owner)?, machine)
         };
-        !self.database.is_used
-            || !lacks_state(&self.with_machine(binary, |disk, machine| verify(disk, machine)))
+        let verified =
+            self.database.is_used.then(|| self.with_machine(binary, |disk, machine| verify(disk, machine)));
+        verified.is_none_or(|verified| !self.may_lack_state(&verified))
     }
-}
 
-fn lacks_state<T>(result: &Result<T, BackupError>) -> bool {
-    matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
+    /// Returns what the database of a survivor holds, if the log that it had does not lead there.
+    pub(super) fn rows_apart_from_log(
+        &mut self,
+        binary: (&impl Application, u16),
+        held: &Held,
+    ) -> Result<Option<Contents>, BackupError> {
+        if !self.database.is_used || !held.durable.refers_to_database() {
+            return Ok(None);
+        }
+        let Durable { snapshot, entries, .. } = &held.durable;
+        let last =
+            entries.last().map(|last| last.at).or(snapshot.as_ref().map(|it| it.at)).unwrap_or_default();
+        self.with_machine(binary, |_, machine| {
+            verify_database(&held.durable, machine)?;
+            let is_apart = machine.stored().is_some_and(|stored| !stored.follows_log(last.index));
+            Ok(is_apart.then(|| Contents::of(machine)).flatten())
+        })
+    }
+
+    fn may_lack_state<T>(&self, result: &Result<T, BackupError>) -> bool {
+        !self.database.keeps_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
+    }
 }

@@ -59,6 +59,21 @@ pub(super) struct DatabaseDisk {
     pub(super) may_be_corrupt: bool,
     /// Whether it may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
+    /// Whether the node has had a state in this database, and a directory in which to receive the next one.
+    pub(super) keeps_state: bool,
+}
+
+/// The durable contents of the disk of a database.
+#[derive(Clone, Default)]
+pub(super) struct DatabaseImage {
+    pub(super) blocks: Content,
+    pub(super) files: folder::Image,
+}
+
+impl DatabaseImage {
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks.is_empty() && self.files.is_empty()
+    }
 }
 
 impl NodeDisk {
@@ -268,7 +283,7 @@ impl NodeDisk {
 
     /// Empties the disk. The process must have ended. Returns `true` if the disk held anything.
     pub(super) fn empty(&mut self) -> bool {
-        self.database.replace(Content::default());
+        self.database.replace(DatabaseImage::default());
         self.empty_log()
     }
 

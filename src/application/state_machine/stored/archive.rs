@@ -1,20 +1,22 @@
 //! A database as a sequence of parts, for a backup.
 //!
 //! The parts are the stamp, the records after the node's snapshot, and the rows. The database counts as incomplete until
-//! the last part is restored.
+//! the last part is restored. A database that is copied as a file has only the pieces of that file.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::database::{DatabaseResult, View};
+use super::database::{CopyMethod, DatabaseResult};
 use super::engine::{Engine, attempt};
 use super::handle::DatabaseHandle;
-use super::journal::{self, Record, Revision, length_of, seal};
-#[cfg(feature = "driver-core")]
-use super::journal::{Phase, StateGap, unseal};
-use super::transfer::{Rows, read_rows};
+use super::import::ImportPhase;
+use super::journal::{self, Phase, Record, Revision, Stamp, length_of, seal, unseal};
+use super::messages::{FilePiece, Rows};
+use super::readers::{DatabaseReader, Reader};
+use super::source::{hash_rows, read_file, read_rows};
 use crate::application::state_machine::CallError;
 use crate::base::id::LogIndex;
 
@@ -27,71 +29,88 @@ enum Part {
         rows: Rows,
         is_last: bool,
     },
+    File(FilePiece),
+    /// Comes first if the log of the backup does not lead to the rows, which have this version.
+    Anchor {
+        snapshot: Revision,
+        version: u16,
+    },
 }
 
 /// A view of a database, and how far it was read.
 pub(crate) struct Archive {
-    view: Arc<dyn View>,
-    head: Revision,
+    reader: Arc<Reader>,
+    /// The node's snapshot, if its log does not lead to the rows.
+    anchor: Option<Revision>,
     /// Number of calls before the next record.
     calls: u64,
     next: Next,
-    row_bytes: u64,
 }
 
+#[derive(Clone)]
 enum Next {
     Head,
     /// The remaining records, and then the rows after this key.
     Rows(Option<Bytes>),
+    /// The file from this offset on.
+    File(u64),
     Nothing,
 }
 
 impl Archive {
     /// Reads the next part, with about `bytes` bytes of rows. Returns `None` at the end.
     pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, CallError> {
-        let part = match core::mem::replace(&mut self.next, Next::Rows(None)) {
-            Next::Head => Part::Head(self.head),
-            Next::Rows(_) if self.calls < self.head.calls => {
-                let record = attempt(|| self.record_after(self.calls))?;
+        Ok(attempt(|| self.read_part(bytes))?.map(|part| seal(&part).into()))
+    }
+
+    fn read_part(&mut self, bytes: usize) -> DatabaseResult<Option<Part>> {
+        if let Some(snapshot) = self.anchor.take() {
+            return Ok(Some(Part::Anchor { snapshot, version: self.reader.version }));
+        }
+        Ok(Some(match self.next.clone() {
+            Next::Head => {
+                self.next = Next::Rows(None);
+                Part::Head(self.reader.revision)
+            }
+            Next::Rows(_) if self.calls < self.reader.revision.calls => {
+                let record = self.record_after(self.calls)?.ok_or("its journal is corrupt")?;
                 self.calls = record.after.calls;
                 Part::Record(record)
             }
             Next::Rows(after) => {
-                let (rows, is_last) = attempt(|| read_rows(&*self.view, after.as_deref(), bytes))?;
-                self.row_bytes +=
-                    rows.iter().map(|(key, value)| length_of(key) + length_of(value)).sum::<u64>();
-                self.next =
-                    if is_last { Next::Nothing } else { Next::Rows(rows.last().map(|(key, _)| key.clone())) };
-                Part::Rows { rows, is_last }
+                let piece = read_rows(&self.reader, after, bytes)?;
+                self.next = if piece.is_last { Next::Nothing } else { Next::Rows(piece.end()) };
+                Part::Rows { rows: piece.rows, is_last: piece.is_last }
             }
-            Next::Nothing => {
-                self.next = Next::Nothing;
-                return Ok(None);
+            Next::File(offset) => {
+                // A restore needs the records in the file, too.
+                while self.calls < self.reader.revision.calls {
+                    self.calls = self.record_after(self.calls)?.ok_or("its journal is corrupt")?.after.calls;
+                }
+                let piece = read_file(&self.reader, 0, offset, bytes)?;
+                let end = offset + length_of(&piece.bytes);
+                self.next = if end < piece.file.length { Next::File(end) } else { Next::Nothing };
+                Part::File(piece)
             }
-        };
-        Ok(Some(seal(&part).into()))
-    }
-
-    /// Returns the size of the rows that were read, in bytes.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn row_bytes(&self) -> u64 {
-        self.row_bytes
+            Next::Nothing => return Ok(None),
+        }))
     }
 
     fn of(engine: &mut Engine, calls: u64) -> DatabaseResult<Archive> {
-        Ok(Archive { view: engine.view()?, head: engine.stamp.head, calls, next: Next::Head, row_bytes: 0 })
+        let next = if engine.method == CopyMethod::File { Next::File(0) } else { Next::Head };
+        Ok(Archive { reader: engine.reader(DatabaseReader::Backup)?, anchor: None, calls, next })
     }
 
-    fn record_after(&self, calls: u64) -> DatabaseResult<Record> {
-        Ok(journal::record_after(&*self.view, calls)?.ok_or("its journal is corrupt")?)
+    fn record_after(&self, calls: u64) -> DatabaseResult<Option<Record>> {
+        journal::record_after(&**self.reader.view()?, calls)
     }
 
     /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
-        let (mut end, mut is_sound) = (self.head.calls, true);
+        let (mut end, mut is_sound) = (self.reader.revision.calls, true);
         while self.calls < end {
             let middle = self.calls.midpoint(end);
-            match journal::record_after(&*self.view, middle)? {
+            match self.record_after(middle)? {
                 Some(record) if record.after.index > index => end = middle,
                 Some(record) => {
                     self.calls = record.after.calls;
@@ -107,54 +126,146 @@ impl Archive {
     }
 }
 
-impl DatabaseHandle {
-    /// Returns why a node whose log ends at `last` could not use the database.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn gap(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
-        self.with(|engine| engine.gap(last))
-    }
+/// Writes the parts of a backup into a database.
+pub(crate) struct Restorer {
+    handle: DatabaseHandle,
+    /// Version of the rows, if the backup has an anchor.
+    anchored_version: Option<u16>,
+}
 
-    /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn archive(&self) -> Result<Archive, CallError> {
-        self.with(|engine| Archive::of(engine, engine.at.calls))
+impl Restorer {
+    /// Stores the next part. The parts replace everything, even a later state. `version_at` returns the active version at an
+    /// index of the backup's log.
+    pub(crate) fn put(
+        &mut self,
+        part: &[u8],
+        version_at: impl FnOnce(LogIndex) -> DatabaseResult<u16>,
+    ) -> Result<(), CallError> {
+        self.handle.with(|engine| {
+            match unseal(part).ok_or("the backup has an unknown format")? {
+                Part::Anchor { snapshot, version } => {
+                    engine.at = snapshot;
+                    self.anchored_version = Some(version);
+                }
+                Part::Head(head) => {
+                    let version = self.anchored_version.map_or_else(|| version_at(head.index), Ok)?;
+                    engine.discard_spool()?;
+                    engine.begin_copy(head, version, None)?;
+                    if self.anchored_version.is_some() {
+                        engine.write_anchor()?;
+                    }
+                }
+                Part::Record(record) => {
+                    let sealed = seal(&record);
+                    engine.stamp.base = engine.stamp.base.min(record.before.calls);
+                    engine.stamp.journal_bytes += length_of(&sealed);
+                    engine.write(vec![(record.after.calls, Some(sealed))], false)?;
+                }
+                Part::Rows { rows, is_last } => {
+                    let phase = if is_last { Phase::Whole } else { engine.stamp.phase.clone() };
+                    engine.add_rows(&rows, phase)?;
+                    engine.commit(is_last)?;
+                }
+                Part::File(piece) => engine.restore_file(&piece)?,
+            }
+            // The next snapshot that this state machine gets may be any.
+            engine.is_trusted = false;
+            Ok(())
+        })
+    }
+}
+
+impl Engine {
+    fn restore_file(&mut self, piece: &FilePiece) -> DatabaseResult<()> {
+        if !self.space.is_named {
+            return Err("the backup has the file of a database, which needs `Stored::directory`".into());
+        }
+        if !self.receive_file(None, piece)? {
+            return Err(match self.fetch.missing_bytes {
+                Some(bytes) => format!("the backup needs at least {bytes} more bytes of disk space").into(),
+                None => "the pieces of the backup are not consecutive".into(),
+            });
+        }
+        if self.is_installing() {
+            self.is_trusted = false;
+            while self.install_piece()? {}
+            if !self.is_trusted {
+                return Err("the restored file cannot be read back".into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl DatabaseHandle {
+    /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last`.
+    pub(crate) fn archive(&self, last: LogIndex) -> Result<Archive, CallError> {
+        self.with(|engine| match engine.gap(last)? {
+            None => Archive::of(engine, engine.at.calls),
+            Some(_) => {
+                Ok(Archive { anchor: Some(engine.at), ..Archive::of(engine, engine.stamp.head.calls)? })
+            }
+        })
     }
 
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
     pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, CallError> {
         let open = |engine: &mut Engine| {
-            // The commit may trim the journal.
-            engine.commit(false)?;
             engine.is_current().then(|| Archive::of(engine, engine.stamp.base)).transpose()
         };
-        let Some(mut archive) = self.with(open)? else { return Ok(None) };
+        let Some(mut archive) = self.read(open)? else { return Ok(None) };
         attempt(|| archive.skip_to(snapshot))?;
         Ok(Some(archive))
     }
 
-    /// Deletes everything, for a backup from before the state was on disk.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn reset(&self) -> Result<(), CallError> {
-        self.import(&seal(&Part::Head(Revision::default())))?;
-        self.import(&seal(&Part::Rows { rows: Rows::new(), is_last: true }))
+    /// Reads all rows, and returns their size in bytes.
+    pub(crate) fn measure_rows(&self) -> Result<u64, CallError> {
+        self.read(|engine| Ok(hash_rows(&*engine.reader(DatabaseReader::Backup)?)?.bytes))
     }
 
-    /// Stores the next part of an export. The first one deletes everything, even a later state.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn import(&self, part: &[u8]) -> Result<(), CallError> {
-        self.with(|engine: &mut Engine| match unseal(part).ok_or("the backup has an unknown format")? {
-            Part::Head(head) => engine.begin_copy(head, None),
-            Part::Record(record) => {
-                let sealed = seal(&record);
-                engine.stamp.base = engine.stamp.base.min(record.before.calls);
-                engine.stamp.journal_bytes += length_of(&sealed);
-                engine.write(vec![(record.after.calls, Some(sealed))], false)
+    pub(crate) fn restorer(&self) -> Restorer {
+        Restorer { handle: self.clone(), anchored_version: None }
+    }
+
+    /// Lets the [importer](super::import) get the snapshot and all calls from now on.
+    pub(crate) fn begin_import(&self) {
+        self.lock().import_phase = ImportPhase::Unused;
+    }
+
+    /// Gives the importer's state a revision, as if one call at this index had produced it.
+    pub(crate) fn name_import(&self, index: LogIndex, version: u16) -> Result<(), CallError> {
+        self.with(|engine| {
+            let Some(importer) =
+                engine.importer.as_mut().filter(|_| engine.import_phase == ImportPhase::Loaded)
+            else {
+                return Ok(());
+            };
+            let state = importer.machine().snapshot();
+            engine.move_to(
+                Revision { calls: 1, chain: xxh3_64_with_seed(&state, index.value()), index },
+                version,
+            );
+            Ok(())
+        })
+    }
+
+    /// Replaces everything by the initial data and the importer's state, for a backup from before the state was on disk.
+    pub(crate) fn reset(&self) -> Result<(), CallError> {
+        self.with(|engine| {
+            engine.discard_spool()?;
+            if engine.method == CopyMethod::Rows {
+                engine.begin_copy(Revision::default(), 1, None)?;
+                engine.initialize()?;
+            } else if !engine.empty_file()? {
+                return Err("it is still being read".into());
             }
-            Part::Rows { rows, is_last } => {
-                let phase = if is_last { Phase::Whole } else { engine.stamp.phase.clone() };
-                engine.add_rows(&rows, phase)?;
-                engine.commit(is_last)
+            if core::mem::take(&mut engine.import_phase) == ImportPhase::Loaded
+                && let (Some(mut importer), Some(database)) = (engine.importer.take(), &mut engine.database)
+            {
+                importer.import(&mut **database, engine.snapshot_version)?;
+                engine.stamp = Stamp { head: engine.at, base: engine.at.calls, ..Stamp::default() };
             }
+            engine.write(Vec::new(), true)
         })
     }
 }

@@ -1,8 +1,12 @@
 //! The traits that connect a user's database to a node.
 
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::application::access::Authorizer;
 use crate::application::state_machine::{Context, QueryContext, Rules, SHORT_COMMAND};
@@ -19,7 +23,7 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// Pass it to [`Stored::open`](super::Stored::open). [The guide](crate::guide::state_on_disk) has a complete example.
 ///
 /// The database holds two things. The *rows* are your state, in any schema. The *journal* is a table from `u64` to
-/// bytes, in which the node records its progress. You only store it.
+/// bytes, in which the node records its progress. You only store it. Its numbers fit into an `i64`.
 ///
 /// # Contract
 ///
@@ -28,7 +32,8 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// - **A commit is atomic**, and includes the journal. A crash may lose the latest commits, but none that was synced,
 ///   and none without all later ones.
 /// - **Changes are deterministic**, as for any [`StateMachine`](crate::StateMachine).
-/// - **A new database has no rows.**
+/// - **A new database has no rows** before [`initialize`](Database::initialize).
+/// - **It can be copied**, by one [`CopyMethod`].
 ///
 /// An error or a panic in any of these methods halts the node, which makes no further call. Report an invalid command in
 /// its result instead. `rivven_sim::database_suite!` tests an implementation against this contract.
@@ -40,16 +45,72 @@ pub trait Database: Send + 'static {
     ///
     /// Rows arrive in their order, after [`clear`](Database::clear). Commits and restarts can come between them, but no
     /// command does.
-    fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()>;
+    fn insert(&mut self, _key: &[u8], _value: &[u8]) -> DatabaseResult<()> {
+        Err("a copy of rows needs `Database::insert`".into())
+    }
+
+    /// Adds a row like [`insert`](Database::insert), which the default calls. It was listed under `version`.
+    fn insert_as(&mut self, _version: u16, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
+        self.insert(key, value)
+    }
 
     /// Deletes all rows and the whole journal, in the open transaction.
-    fn clear(&mut self) -> DatabaseResult<()>;
+    fn clear(&mut self) -> DatabaseResult<()> {
+        Err("a copy of rows needs `Database::clear`".into())
+    }
 
-    /// Applies `journal` in the open transaction, and commits it. If `sync` is true, it returns only when this commit and
-    /// all earlier ones are durable.
+    /// Deletes everything like [`clear`](Database::clear), which the default calls, and prepares for the rows of `version`.
+    ///
+    /// A node that gets a copy sees no call of [`raised`](Database::raised), so create the schema of that version here.
+    fn clear_as(&mut self, _version: u16) -> DatabaseResult<()> {
+        self.clear()
+    }
+
+    /// Returns how this database travels to other nodes and into backups. The default is [`CopyMethod::Rows`].
+    #[must_use]
+    fn copy_method(&self) -> CopyMethod {
+        CopyMethod::Rows
+    }
+
+    /// Replaces the whole database, atomically and durably, by a file from [`View::read_file`].
+    ///
+    /// An empty file stands for a new database. No transaction and no view is open. Most engines close their files, call
+    /// [`ReceivedFile::rename_to`], and open them again.
+    fn install_file(&mut self, _file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        Err("a copy of a file needs `Database::install_file`".into())
+    }
+
+    /// Writes the schema and the data of version 1 into a database without rows, in the open transaction.
+    ///
+    /// All nodes must write the same, so later changes belong into [`raised`](Database::raised).
+    fn initialize(&mut self) -> DatabaseResult<()> {
+        Ok(())
+    }
+
+    /// Applies `journal` in the open transaction, and commits it.
+    ///
+    /// If `sync` is true, this commit and all earlier ones must become durable, either here or in
+    /// [`sync_commits`](Database::sync_commits).
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()>;
 
+    /// Makes all commits durable, for an engine that cannot do so in [`commit`](Database::commit).
+    ///
+    /// It follows each commit that asks for a sync. The default does nothing.
+    fn sync_commits(&mut self) -> DatabaseResult<()> {
+        Ok(())
+    }
+
+    /// Returns the bytes that the engine's files occupy on the disk, but that it would reuse before it lets them grow.
+    ///
+    /// If its files do not shrink, this is how a deletion ends a [full disk](crate::guide::state_on_disk#disk-space). A node
+    /// asks only while space is short, and no transaction is open. The default is 0.
+    fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
+        Ok(0)
+    }
+
     /// Returns a view of the last commit. Neither the open transaction nor later commits may change it.
+    ///
+    /// Each reader gets its own, so about 40 can be open, and one more for each node that fetches the state.
     fn view(&self) -> DatabaseResult<Box<dyn View>>;
 
     /// See [`StateMachine::rules`](crate::StateMachine::rules).
@@ -101,19 +162,116 @@ pub trait Database: Send + 'static {
     }
 }
 
-/// A consistent, read-only view of a [`Database`]. Several threads use it while commands are applied.
+/// A consistent, read-only view of a [`Database`]. One reader at a time uses it, while commands are applied.
+///
+/// An error fails only that reader, unless the node needs the journal for its own progress.
 pub trait View: Send + Sync + 'static {
     /// Answers a query.
     ///
     /// After an error, the node logs it and the client tries another node. Report an invalid query in its result instead.
     fn query(&self, context: &QueryContext, query: &[u8]) -> DatabaseResult<Bytes>;
 
+    /// Answers a query like [`query`](View::query), which the default calls, and stops when its deadline has passed.
+    ///
+    /// Report that in the result, because the client would repeat the query after an error.
+    fn query_until(
+        &self,
+        context: &QueryContext,
+        query: &[u8],
+        _deadline: &Deadline,
+    ) -> DatabaseResult<Bytes> {
+        self.query(context, query)
+    }
+
     /// Passes the key and the value of each row after the key `after` to `visit`, until that returns `false`.
     ///
     /// Nodes use this to copy, compare and back up the state. Equal states must yield the same rows in the same order, and
     /// no two rows may have the same key. With several tables, begin each key with a byte that identifies its table.
+    /// That order need not be the one of the bytes. Between nodes that use [`CopyMethod::File`], `after` is always `None`.
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()>;
+
+    /// Lists rows like [`rows`](View::rows), which the default calls. The state has the schema of `version`.
+    fn rows_as(
+        &self,
+        _version: u16,
+        after: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> DatabaseResult<()> {
+        self.rows(after, visit)
+    }
+
+    /// Returns the length of a file that has exactly the rows and the journal of this view, for [`CopyMethod::File`].
+    fn file_length(&self) -> DatabaseResult<u64> {
+        Err("a copy of a file needs `View::file_length`".into())
+    }
+
+    /// Fills `buffer` with the bytes of that file at `offset`.
+    ///
+    /// A read begins at a multiple of 64 KiB, and ends at one or at the end of the file.
+    fn read_file(&self, _offset: u64, _buffer: &mut [u8]) -> DatabaseResult<()> {
+        Err("a copy of a file needs `View::read_file`".into())
+    }
 
     /// Returns the record of the journal with the lowest number that is at least `from`, and that number.
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
+}
+
+/// The form in which a [`Database`] travels to other nodes and into backups.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum CopyMethod {
+    /// As its rows. Implement [`Database::clear`] and [`Database::insert`].
+    Rows,
+    /// As one file in the engine's own format, which preserves everything that the engine can store.
+    ///
+    /// Implement [`View::file_length`], [`View::read_file`] and [`Database::install_file`], and call
+    /// [`Stored::directory`](super::Stored::directory).
+    File,
+}
+
+/// A complete, verified and durable copy of a database, in the [directory](super::Stored::directory) of its node.
+pub struct ReceivedFile<'a> {
+    name: &'a str,
+    rename: &'a dyn Fn(&str) -> io::Result<()>,
+}
+
+impl<'a> ReceivedFile<'a> {
+    #[doc(hidden)]
+    pub fn new(name: &'a str, rename: &'a dyn Fn(&str) -> io::Result<()>) -> ReceivedFile<'a> {
+        ReceivedFile { name, rename }
+    }
+
+    /// Returns the name of the file. The node deletes it afterwards, unless it was renamed.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.name
+    }
+
+    /// Renames the file within its directory, atomically and durably, in place of any other with that name.
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system.
+    pub fn rename_to(&self, name: &str) -> io::Result<()> {
+        (self.rename)(name)
+    }
+}
+
+/// Tells a query when to stop. The default never passes.
+///
+/// It passes after the [timeout](super::Stored::query_timeout), when the query [retains](crate::guide::state_on_disk#readers)
+/// too much, and when the node replaces or closes its database.
+#[derive(Clone, Debug, Default)]
+pub struct Deadline(Arc<AtomicBool>);
+
+impl Deadline {
+    /// Returns whether the query should stop. This is cheap enough for an inner loop.
+    #[must_use]
+    pub fn has_passed(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    pub(super) fn expire(&self) {
+        self.0.store(true, Ordering::Release);
+    }
 }

@@ -6,12 +6,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::database::{Database, DatabaseResult, JournalChange, View};
-use super::journal::{self, Call, Kind, Phase, Record, Revision, STAMP, Stamp, length_of, seal, unseal};
-use crate::application::state_machine::CallError;
+use super::database::{CopyMethod, Database, DatabaseResult, JournalChange};
+use super::error::DatabaseError;
+use super::import::{AnyDatabase, IN_MEMORY, ImportPhase, Importer};
+use super::journal::{
+    self, ANCHOR, Anchor, Call, FORMAT, Kind, Phase, Record, Revision, STAMP, Stamp, StateGap, length_of,
+    seal, unseal,
+};
+use super::messages::{Fragment, ReceiverState};
+use super::readers::{DatabaseReader, OpenView, Reader, Readers, Written};
+use super::space::{Space, disk_cost};
+use super::spool::Spool;
 use crate::application::state_machine::catch_panic;
+use crate::application::state_machine::{CallError, RestoreError, StateMachine};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
+use crate::base::time::Instant;
 
 /// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
 /// two, so it is a little less than one.
@@ -20,90 +31,217 @@ const BATCH_BYTES: usize = 960 * 1024;
 const UNSYNCED_BYTES: usize = 64 * 1024 * 1024;
 /// Default size of the journal, in bytes.
 const JOURNAL_BYTES: u64 = 1024 * 1024 * 1024;
+/// Least allowance of a reader, in bytes. Otherwise it is the size of the journal.
+const READER_BYTES: usize = 16 * 1024 * 1024;
 /// Default rate of a transfer, in bytes per second.
 const TRANSFER_RATE: u64 = 100 * 1024 * 1024;
-/// Maximum number of old records that one commit deletes.
-const TRIMMED_MAX: usize = 16;
+/// Default time after which the deadline of a query passes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of old records that one commit deletes, and the bytes after which it deletes no further one.
+const TRIMMED_MAX: usize = 256;
+const TRIMMED_BYTES: u64 = 4 * 1024 * 1024;
+/// Ticks after a dropped reader in which no copy begins, so that the engine can reclaim its pages.
+const REST_TICKS: u32 = 2;
 
 /// What this node keeps for another one that fetches the state from it.
-pub(super) struct Reader {
+#[derive(Default)]
+pub(super) struct Receiver {
     /// Number of calls after which it needs the journal.
     pub(super) calls: u64,
-    /// The view whose rows it is copying.
-    pub(super) pinned: Option<(Revision, Arc<dyn View>)>,
-    /// Number of maintenance rounds since its last request.
+    pub(super) copy: Option<SentCopy>,
+    /// What it has earned by its finished copy, in bytes.
+    pub(super) credit: u64,
+    /// Whether it still lacked something at its last request.
+    pub(super) is_waiting: bool,
+    /// The piece that it gets in fragments.
+    pub(super) encoded: Option<(ReceiverState, Fragment)>,
+    /// Number of ticks since its last request.
     pub(super) idle: u32,
+}
+
+/// The view that a receiver is copying.
+#[derive(Clone)]
+pub(super) struct SentCopy {
+    pub(super) id: u64,
+    pub(super) reader: Arc<Reader>,
+}
+
+/// A transfer to this node.
+#[derive(Default)]
+pub(super) struct Fetch {
+    /// Beginning of a piece that arrives in fragments, and the checksum of that piece.
+    pub(super) partial: Vec<u8>,
+    pub(super) checksum: u64,
+    pub(super) spool: Option<Spool>,
+    /// Whether a spool has run out of room.
+    pub(super) is_in_place: bool,
+    /// Disk space that the last piece lacked.
+    pub(super) missing_bytes: Option<u64>,
+    /// Ticks that are left of the pause after that, and its whole length.
+    pub(super) pauses_for: u32,
+    pub(super) last_pause: u32,
+}
+
+/// What a replay does with a call that the journal does not have next.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OnMismatch {
+    Fail,
+    /// A [forced recovery](super::survivor) skips it, and all later ones.
+    Skip,
+    /// That has happened.
+    Skipping,
 }
 
 /// A database, and the node's position in its history.
 pub(super) struct Engine {
-    /// View of the last commit.
-    view: Option<Arc<dyn View>>,
-    pub(super) readers: BTreeMap<NodeId, Reader>,
+    /// Views of the last commit. One that no reader has is used again.
+    views: Vec<Arc<OpenView>>,
+    /// Each open view has a clone.
+    view_count: Arc<()>,
+    pub(super) readers: Readers,
+    pub(super) receivers: BTreeMap<NodeId, Receiver>,
+    /// The receiver for which the journal is longer than its limit.
+    pub(super) trim_waits_for: Option<NodeId>,
+    /// Time of the last tick. There is about one a second.
+    pub(super) ticked_at: Instant,
+    /// Ticks before the next copy may begin.
+    pub(super) rests_for: u32,
     /// `None` once it is closed.
-    database: Option<Box<dyn Database>>,
+    pub(super) database: Option<Box<dyn AnyDatabase>>,
+    pub(super) method: CopyMethod,
     /// The stamp, including the open transaction.
     pub(super) stamp: Stamp,
+    /// Version of the state machine at the head, if the database has recorded it.
+    pub(super) version: Option<u16>,
+    /// The snapshots that its anchor names.
+    anchored: Vec<Revision>,
     /// Revision that the node's log has reached. It is behind the head while the journal is replayed.
     pub(super) at: Revision,
-    /// Whether the database is known to contain that revision.
+    /// That revision before the last snapshot was restored, and the version of that snapshot.
+    before_snapshot: Revision,
+    pub(super) snapshot_version: u16,
+    /// Whether the database is known to contain `at`, and whether it is known to belong to the same history.
     pub(super) is_usable: bool,
+    pub(super) is_trusted: bool,
+    pub(super) on_mismatch: OnMismatch,
     /// Calls after `at` that were read from the journal.
-    replayed: VecDeque<Call>,
+    pub(super) replayed: VecDeque<Call>,
     /// Calls in the open transaction, with the revision before them.
     batch: Option<(Revision, Vec<Call>)>,
     batch_bytes: usize,
-    /// Bytes that were committed since the last sync.
-    pub(super) unsynced: usize,
+    /// Bytes that were committed since the last sync, and the disk space that they may yet take.
+    unsynced: usize,
+    pub(super) unsynced_cost: u64,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
     pub(super) checkpoint: LogIndex,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
     pub(super) is_identified: bool,
-    /// Beginning of a piece that arrives in fragments, and its checksum.
-    pub(super) partial: (Vec<u8>, u64),
+    pub(super) fetch: Fetch,
+    /// Whether this process has looked for the spool of an earlier one.
+    pub(super) has_resumed: bool,
+    pub(super) space: Space,
+    pub(super) importer: Option<Box<dyn Importer>>,
+    pub(super) import_phase: ImportPhase,
     /// Lowest version whose calls this binary can make.
     pub(super) lowest_version: u16,
     pub(super) journal_bytes: u64,
     pub(super) transfer_rate: u64,
+    pub(super) query_timeout: Duration,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
-    pub(super) failure: Option<CallError>,
+    failure: Option<CallError>,
 }
 
 impl Engine {
-    pub(super) fn new(database: Box<dyn Database>, stamp: Stamp) -> Engine {
-        Engine {
-            view: None,
-            readers: BTreeMap::new(),
+    pub(super) fn open(database: Box<dyn AnyDatabase>) -> Result<Engine, DatabaseError> {
+        let mut engine = Engine {
+            views: Vec::new(),
+            view_count: Arc::default(),
+            readers: Readers::default(),
+            receivers: BTreeMap::new(),
+            trim_waits_for: None,
+            ticked_at: Instant::ORIGIN,
+            rests_for: 0,
             lowest_version: *database.rules().versions().start(),
+            method: database.copy_method(),
             database: Some(database),
+            stamp: Stamp::default(),
+            version: None,
+            anchored: Vec::new(),
             at: Revision::default(),
-            is_usable: stamp.phase == Phase::Whole && stamp.head == Revision::default(),
-            stamp,
+            before_snapshot: Revision::default(),
+            snapshot_version: 1,
+            is_usable: false,
+            is_trusted: false,
+            on_mismatch: OnMismatch::Fail,
             replayed: VecDeque::new(),
             batch: None,
             batch_bytes: 0,
             // The last process may have left its commits in the page cache.
             unsynced: 1,
+            unsynced_cost: 0,
             checkpoint: LogIndex::default(),
             is_identified: false,
-            partial: (Vec::new(), 0),
+            fetch: Fetch::default(),
+            has_resumed: false,
+            space: Space::new(),
+            importer: None,
+            import_phase: ImportPhase::Off,
             journal_bytes: JOURNAL_BYTES,
             transfer_rate: TRANSFER_RATE,
+            query_timeout: QUERY_TIMEOUT,
             failure: None,
+        };
+        catch_panic(|| engine.load())?.map_err(|error| match error.downcast() {
+            Ok(refusal) => *refusal,
+            Err(error) => DatabaseError::from(CallError::new(error)),
+        })?;
+        engine.is_usable = engine.stamp.phase == Phase::Whole && engine.stamp.head == Revision::default();
+        Ok(engine)
+    }
+
+    /// Reads the progress of a database that has just been opened. A new one gets its initial data.
+    pub(super) fn load(&mut self) -> DatabaseResult<()> {
+        let view = self.committed()?;
+        let Some((_, stamp)) = view.journal(STAMP)? else {
+            let mut has_rows = false;
+            view.rows_as(1, None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
+            drop(view);
+            return if has_rows { Err(DatabaseError::NotEmpty.into()) } else { self.initialize() };
+        };
+        if let Some((format, _)) = journal::checked(&stamp).filter(|(format, _)| *format != FORMAT) {
+            return Err(DatabaseError::Format(format).into());
         }
+        self.stamp = unseal(&stamp).unwrap_or(Stamp { phase: Phase::Void, ..Stamp::default() });
+        let anchor: Option<Anchor> = view.journal(ANCHOR)?.and_then(|(_, record)| unseal(&record));
+        let last = journal::record_after(&**view, self.stamp.head.calls.saturating_sub(1))?;
+        let last = last.and_then(|record| Some(record.calls.last()?.version));
+        self.version = last.or(anchor.as_ref().map(|anchor| anchor.version));
+        self.anchored = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
+        Ok(())
+    }
+
+    /// Commits the initial data to a database without rows.
+    pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
+        self.stamp = Stamp::default();
+        self.version = None;
+        self.anchored.clear();
+        self.database()?.initialize()?;
+        self.write(Vec::new(), false)
     }
 
     pub(super) fn database(&mut self) -> DatabaseResult<&mut dyn Database> {
-        self.database.as_deref_mut().ok_or_else(|| "it is closed".into())
+        Ok(self.database.as_deref_mut().ok_or("it is closed")?)
     }
 
     /// Commits the open transaction and drops the database, which jobs that are still running would keep open.
     pub(super) fn close(&mut self) {
         // The log has these calls, too.
         let _ = self.guard(|engine| engine.commit(false));
-        self.readers.clear();
-        self.view = None;
+        self.readers.revoke_all();
+        self.receivers.clear();
+        self.views.clear();
         self.database = None;
+        self.space.directory = None;
     }
 
     /// Runs `work`, unless something has failed before. Its error or panic is final.
@@ -114,15 +252,65 @@ impl Engine {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        attempt(|| work(self)).inspect_err(|failure| self.failure = Some(failure.clone()))
+        attempt(|| work(self)).map_err(|mut failure| {
+            if self.space.release_ballast() {
+                failure = CallError::new(format!(
+                    "{failure} (the disk is full: restart the node, and delete data or add space)"
+                ));
+            }
+            self.failure.insert(failure).clone()
+        })
     }
 
     /// Moves to the revision of a snapshot, which the database may lack.
-    pub(super) fn move_to(&mut self, at: Revision) {
-        self.at = at;
+    pub(super) fn move_to(&mut self, at: Revision, version: u16) {
+        if self.is_trusted {
+            self.version = Some(self.head_version());
+        }
+        self.before_snapshot = core::mem::replace(&mut self.at, at);
+        self.snapshot_version = version;
         self.is_usable = false;
         self.is_identified |= at.calls > 0;
         self.replayed.clear();
+        if self.is_trusted && at != self.stamp.head {
+            // The node finds an error through the handle.
+            let _ = self.guard(Engine::write_anchor);
+        }
+    }
+
+    /// Records durably that the rows belong to the history of the node's snapshot.
+    pub(super) fn write_anchor(&mut self) -> DatabaseResult<()> {
+        self.commit(false)?;
+        self.is_trusted = true;
+        // The last snapshot may not be durable yet.
+        self.anchored = vec![self.before_snapshot, self.at];
+        let anchor = Anchor { snapshots: self.anchored.clone(), version: self.head_version() };
+        self.write(vec![(ANCHOR, Some(seal(&anchor)))], true)
+    }
+
+    /// Returns whether the anchor names the node's snapshot.
+    pub(super) fn is_anchored(&self) -> bool {
+        self.at.calls > 0 && self.anchored.contains(&self.at)
+    }
+
+    /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
+    pub(super) fn gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
+        let (view, stamp, at) = (self.view()?, &self.stamp, self.at);
+        Ok(Some(match stamp.phase {
+            Phase::Copying { .. } => StateGap::Incomplete,
+            Phase::Void => StateGap::Foreign,
+            Phase::Whole if stamp.head.calls == 0 && at.calls > 0 => StateGap::Empty,
+            Phase::Whole if stamp.head.calls < at.calls => StateGap::Behind,
+            Phase::Whole if stamp.base > at.calls => StateGap::Ahead,
+            Phase::Whole if journal::calls_after(&**view, stamp, at)?.is_none() => StateGap::Foreign,
+            Phase::Whole if stamp.head.index > last => StateGap::Ahead,
+            Phase::Whole if !journal::leads_to_head(&**view, stamp, at)? => StateGap::Foreign,
+            Phase::Whole => return Ok(None),
+        }))
+    }
+
+    pub(super) fn head_version(&self) -> u16 {
+        self.version.unwrap_or(self.snapshot_version)
     }
 
     /// Returns whether the rows are those of the node's revision.
@@ -130,10 +318,24 @@ impl Engine {
         self.is_usable && self.at == self.stamp.head
     }
 
+    /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
+    pub(super) fn importing_machine(&mut self) -> Result<&mut dyn StateMachine, RestoreError> {
+        let importer = self.importer.as_mut().filter(|_| self.import_phase != ImportPhase::Off);
+        let importer = importer.ok_or_else(|| RestoreError(IN_MEMORY.to_owned()))?;
+        self.import_phase = ImportPhase::Loaded;
+        Ok(importer.machine())
+    }
+
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
     pub(super) fn call(&mut self, call: Call) -> DatabaseResult<Bytes> {
+        if self.import_phase != ImportPhase::Off {
+            return call.make_in_memory(self.importing_machine()?);
+        }
         if !self.is_usable {
             return Err("the database does not have the state that the command follows".into());
+        }
+        if self.on_mismatch == OnMismatch::Skipping {
+            return Ok(Bytes::new());
         }
         if self.is_current() {
             let answer = self.append(call)?;
@@ -141,33 +343,40 @@ impl Engine {
             return Ok(answer);
         }
         let after = self.at.after(&call);
-        self.read_ahead()?;
-        let Some(recorded) = self.replayed.pop_front().filter(|recorded| self.at.after(recorded) == after)
-        else {
-            return Err("the database belongs to another cluster; use the right one, or an empty one".into());
-        };
+        self.next_recorded()?;
+        let recorded = self.replayed.pop_front().filter(|recorded| self.at.after(recorded) == after);
         self.at = after;
-        Ok(recorded.answer)
+        match recorded {
+            Some(recorded) => Ok(recorded.answer),
+            None if self.on_mismatch == OnMismatch::Skip => {
+                self.on_mismatch = OnMismatch::Skipping;
+                Ok(Bytes::new())
+            }
+            None => Err("the database belongs to another cluster; use the right one, or an empty one".into()),
+        }
     }
 
-    fn read_ahead(&mut self) -> DatabaseResult<()> {
+    /// Returns the call that follows the node's revision in the journal.
+    pub(super) fn next_recorded(&mut self) -> DatabaseResult<Option<&Call>> {
         if self.replayed.is_empty() {
             let view = self.view()?;
-            self.replayed = journal::calls_after(&*view, &self.stamp, self.at)?.unwrap_or_default().into();
+            self.replayed = journal::calls_after(&**view, &self.stamp, self.at)?.unwrap_or_default().into();
         }
-        Ok(())
+        Ok(self.replayed.front())
     }
 
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
     pub(super) fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
+        if self.import_phase != ImportPhase::Off {
+            return Ok(self.importing_machine()?.next_deadline());
+        }
         if !self.is_usable {
             return Ok(None);
         }
         if self.is_current() {
             return self.database()?.next_deadline();
         }
-        self.read_ahead()?;
-        Ok(self.replayed.front().filter(|next| next.kind == Kind::Timer).map(|timer| timer.time))
+        Ok(self.next_recorded()?.filter(|next| next.kind == Kind::Timer).map(|timer| timer.time))
     }
 
     /// Makes a call at the head of the database.
@@ -175,7 +384,10 @@ impl Engine {
         call.make(self.database()?)?;
         let (answer, before) = (call.answer.clone(), self.stamp.head);
         self.stamp.head = before.after(&call);
+        self.version = Some(call.version);
         self.batch_bytes += call.length();
+        self.readers.written.cost += disk_cost(call.length());
+        self.unsynced_cost += disk_cost(call.length());
         self.batch.get_or_insert((before, Vec::new())).1.push(call);
         if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) {
             self.commit(false)?;
@@ -188,10 +400,13 @@ impl Engine {
         let Some((before, calls)) = self.batch.take() else {
             return if sync && self.unsynced > 0 { self.write(Vec::new(), true) } else { Ok(()) };
         };
+        // Some engines reuse the pages of a view only after a sync.
+        let sync = self.drop_costly_readers() || sync;
         let mut changes = self.trim()?;
         let record = seal(&Record { before, after: self.stamp.head, calls });
         self.stamp.journal_bytes += length_of(&record);
         self.stamp.size += length_of(&record);
+        self.readers.written.bytes += length_of(&record);
         self.unsynced += core::mem::take(&mut self.batch_bytes);
         changes.push((self.stamp.head.calls, Some(record)));
         self.write(changes, sync)
@@ -199,24 +414,57 @@ impl Engine {
 
     /// Commits the open transaction together with the stamp. Nothing else commits.
     pub(super) fn write(&mut self, mut changes: Vec<JournalChange>, sync: bool) -> DatabaseResult<()> {
-        let sync = sync || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
+        // Until a sync, an engine may keep pages in memory, or be unable to reuse the ones that they replace.
+        let may_fill =
+            self.unsynced_cost >= self.space.reserve / 8 && self.space.is_short(self.unsynced_cost);
+        let sync = sync || may_fill || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
         changes.push((STAMP, Some(seal(&self.stamp))));
-        self.view = None;
+        self.views.clear();
         self.database()?.commit(&changes, sync)?;
-        self.unsynced = if sync { 0 } else { self.unsynced.max(1) };
+        self.unsynced = self.unsynced.max(1);
+        if sync {
+            self.database()?.sync_commits()?;
+            self.unsynced = 0;
+            self.unsynced_cost = 0;
+        }
+        self.space.release_ballast();
         Ok(())
     }
 
-    /// Returns the deletions of the oldest records, if the journal is too long and nobody needs them.
-    fn trim(&mut self) -> DatabaseResult<Vec<JournalChange>> {
+    fn allowance(&self) -> Written {
+        Written {
+            bytes: self.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
+            cost: if self.space.is_short(0) { self.space.reserve / 4 } else { u64::MAX },
+        }
+    }
+
+    /// Takes the views of the readers that retain too much. Returns whether there were any.
+    pub(super) fn drop_costly_readers(&mut self) -> bool {
+        let has_dropped = self.readers.enforce(self.allowance());
+        if has_dropped {
+            self.receivers
+                .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_dropped()));
+            self.rests_for = REST_TICKS;
+        }
+        has_dropped
+    }
+
+    /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
+    pub(super) fn trim(&mut self) -> DatabaseResult<Vec<JournalChange>> {
+        let limit = if self.space.is_tight() { 0 } else { self.journal_bytes };
+        let limit = limit.max(self.stamp.journal_bytes.saturating_sub(TRIMMED_BYTES));
         let mut changes = Vec::new();
-        let wanted = self.readers.values().map(|reader| reader.calls).min().unwrap_or(u64::MAX);
-        while self.stamp.journal_bytes > self.journal_bytes && changes.len() < TRIMMED_MAX {
-            let Some((number, oldest)) = self.committed()?.journal(self.stamp.base + 1)? else { break };
-            // A corrupt record is of no use to anybody.
+        self.trim_waits_for = None;
+        while self.stamp.journal_bytes > limit && changes.len() < TRIMMED_MAX {
+            // The last record stays, because it has the version of the rows.
+            let oldest = self.committed()?.journal(self.stamp.base + 1)?;
+            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.stamp.head.calls) else {
+                break;
+            };
+            // A corrupt record is of no use to any node.
             let is_after_snapshot =
                 unseal::<Record>(&oldest).is_some_and(|oldest| oldest.after.index > self.checkpoint);
-            if is_after_snapshot || number > wanted {
+            if is_after_snapshot || self.keeps_for_receiver(number) {
                 break;
             }
             self.stamp.base = number;
@@ -226,36 +474,83 @@ impl Engine {
         Ok(changes)
     }
 
+    /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
+    fn keeps_for_receiver(&mut self, oldest: u64) -> bool {
+        let (allowance, retained) = (self.allowance(), self.stamp.journal_bytes);
+        // One that has a view is judged as a reader.
+        let is_costly = |_: &NodeId, receiver: &mut Receiver| {
+            let limit = allowance.bytes.saturating_add(receiver.credit).min(allowance.cost);
+            receiver.calls < oldest && receiver.copy.is_none() && retained > limit
+        };
+        for (node, receiver) in self.receivers.extract_if(.., is_costly) {
+            if receiver.is_waiting {
+                self.readers.note_dropped(DatabaseReader::Transfer(node));
+            }
+        }
+        self.trim_waits_for =
+            self.receivers.iter().find(|(_, receiver)| receiver.calls < oldest).map(|(node, _)| *node);
+        self.trim_waits_for.is_some()
+    }
+
     /// Returns a view of the head.
-    pub(super) fn view(&mut self) -> DatabaseResult<Arc<dyn View>> {
+    pub(super) fn view(&mut self) -> DatabaseResult<Arc<OpenView>> {
         self.commit(false)?;
         self.committed()
     }
 
-    fn committed(&mut self) -> DatabaseResult<Arc<dyn View>> {
-        let view = self.view.take().map_or_else(|| self.database()?.view().map(Arc::from), Ok)?;
-        Ok(Arc::clone(self.view.insert(view)))
+    /// Returns a view of the last commit that no other reader has.
+    pub(super) fn committed(&mut self) -> DatabaseResult<Arc<OpenView>> {
+        if let Some(idle) = self.views.iter().find(|view| Arc::strong_count(view) == 1) {
+            return Ok(Arc::clone(idle));
+        }
+        let view =
+            Arc::new(OpenView { view: self.database()?.view()?, _count: Arc::clone(&self.view_count) });
+        self.views.push(Arc::clone(&view));
+        Ok(view)
+    }
+
+    /// Returns a reader of the head. There must be no open transaction.
+    pub(super) fn reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
+        let reader = Reader::new(self.committed()?, self.stamp.head, self.head_version(), self.stamp.size);
+        Ok(self.readers.register(purpose, reader))
+    }
+
+    /// Takes all views away before the state is replaced. Returns whether the last read has returned.
+    pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
+        self.commit(false)?;
+        self.is_usable = false;
+        self.views.clear();
+        self.receivers.clear();
+        self.readers.revoke_all();
+        Ok(Arc::strong_count(&self.view_count) == 1)
     }
 
     /// Deletes everything, in order to copy the rows of a revision. The next commit records that.
-    pub(super) fn begin_copy(&mut self, head: Revision, source: Option<NodeId>) -> DatabaseResult<()> {
-        self.commit(false)?;
-        self.view = None;
-        self.is_usable = false;
-        self.readers.clear();
-        self.database()?.clear()?;
+    pub(super) fn begin_copy(
+        &mut self,
+        head: Revision,
+        version: u16,
+        source: Option<NodeId>,
+    ) -> DatabaseResult<()> {
+        self.close_views()?;
+        self.database()?.clear_as(version)?;
         let phase = Phase::Copying { after: None, source };
         self.stamp = Stamp { head, base: head.calls, journal_bytes: 0, size: 0, phase };
+        self.version = Some(version);
+        self.anchored.clear();
         Ok(())
     }
 
     /// Adds rows to the copy, and commits them.
     pub(super) fn add_rows(&mut self, rows: &[(Bytes, Bytes)], phase: Phase) -> DatabaseResult<()> {
+        let (version, mut length) = (self.head_version(), 0);
         for (key, value) in rows {
-            self.database()?.insert(key, value)?;
-            self.stamp.size += length_of(key) + length_of(value);
-            self.unsynced += key.len() + value.len();
+            self.database()?.insert_as(version, key, value)?;
+            length += key.len() + value.len();
         }
+        self.stamp.size += to_u64(length);
+        self.unsynced += length;
+        self.unsynced_cost += disk_cost(length);
         self.stamp.phase = phase;
         self.write(Vec::new(), false)
     }

@@ -6,20 +6,32 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::database::DatabaseResult;
-use super::engine::{Engine, attempt};
-use super::journal::{self, Phase, StateGap, length_of, unseal};
-use super::transfer::hash_rows;
+use super::database::{CopyMethod, DatabaseResult};
+use super::engine::{Engine, Fetch, attempt};
+use super::error::DatabaseError;
+use super::journal::{Phase, StateGap, length_of, seal};
+use super::messages::{Fragment, Request};
+use super::readers::DatabaseReader;
+use super::source::{RowDigest, Service, hash_rows};
 use crate::application::state_machine::CallError;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
+use crate::base::time::Instant;
 
-/// Number of maintenance rounds without a request after which a source releases what it has kept for a receiver.
+/// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
+const TICK: Duration = Duration::from_millis(900);
+/// Number of ticks without a request after which a source releases what it has kept for a receiver.
 const IDLE_MAX: u32 = 120;
+/// Number of ticks after a failed read in which no copy begins.
+const UNREADABLE_TICKS: u32 = 10;
+/// Number of pieces of a spool that one round verifies or installs.
+const PIECES_PER_ROUND: usize = 16;
 
 /// What a node knows when it begins a round of maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
+    pub(crate) now: Instant,
+    pub(crate) feature_level: u16,
     /// Index of its durable snapshot.
     pub(crate) checkpoint: LogIndex,
     /// If it does not know that the database has its state, the last index of its log.
@@ -29,6 +41,48 @@ pub(crate) struct Maintenance {
 }
 
 /// The result of a round of maintenance.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Round {
+    pub(crate) report: Report,
+    pub(crate) resources: Resources,
+    /// The request for the next piece.
+    pub(crate) request: Bytes,
+}
+
+/// The disk space of a node's [`Database`](super::Database), and what its readers retain.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct DatabaseUsage {
+    /// Free space on its disk, if the node knows its [directory](super::Stored::directory).
+    pub free_bytes: Option<u64>,
+    /// Size of the journal.
+    pub journal_bytes: u64,
+    /// The reader that retains the most, if any does.
+    pub oldest_reader: Option<DatabaseReader>,
+    /// Bytes of the commands and answers since that reader's position.
+    pub retained_bytes: u64,
+    /// Number of readers that the node has dropped since it started, because they retained too much.
+    pub dropped_readers: u64,
+}
+
+/// What a round has found out about the disk and the readers.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Resources {
+    pub(crate) usage: DatabaseUsage,
+    pub(crate) is_full: bool,
+    /// The [cost](super::disk_cost) of the commands that may follow before the next round, if there is a limit.
+    pub(crate) window: Option<u64>,
+    /// The last reader that was dropped since the previous round.
+    pub(crate) dropped: Option<DatabaseReader>,
+    /// Disk space that a transfer to this node lacks.
+    pub(crate) missing_bytes: Option<u64>,
+    /// Bytes of an unfinished copy that are on the disk.
+    pub(crate) copied_bytes: u64,
+    /// Whether the next round has work that needs no piece.
+    pub(crate) has_more: bool,
+}
+
+/// What a round has found out about the state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Report {
     /// Why the node cannot use the database.
@@ -47,8 +101,8 @@ pub(crate) struct Report {
     pub(crate) wants_snapshot: bool,
 }
 
-/// A function that returns the hash of all rows and their size.
-pub(crate) type RowHasher = Box<dyn FnOnce() -> Result<(u64, u64), CallError> + Send>;
+/// A function that hashes all rows. It returns `None` if its reader was dropped.
+pub(crate) type RowHasher = Box<dyn FnOnce() -> Result<Option<RowDigest>, CallError> + Send>;
 
 /// A shared handle of a database. Its methods block, and return the message of the database's first error.
 #[derive(Clone)]
@@ -66,9 +120,33 @@ impl DatabaseHandle {
         self.lock().guard(work)
     }
 
-    /// Reads a view without blocking commands. An error is as final as that of a write.
-    fn read<T>(&self, work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, CallError> {
-        attempt(work).inspect_err(|failure| _ = self.lock().failure.get_or_insert(failure.clone()))
+    /// Commits the open transaction, and runs `work`, which must only read. So its error is not final.
+    pub(super) fn read<T>(
+        &self,
+        work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
+    ) -> Result<T, CallError> {
+        let mut engine = self.lock();
+        engine.guard(|engine| engine.commit(false))?;
+        attempt(|| work(&mut engine))
+    }
+
+    /// Sets the directory. One that the application has named stays.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn set_directory(&self, directory: Box<dyn super::directory::Directory>, is_named: bool) {
+        let space = &mut self.lock().space;
+        if is_named || !space.is_named {
+            space.directory = Some(directory);
+            space.is_named = is_named;
+        }
+    }
+
+    pub(crate) fn check_directory(&self) -> Result<(), DatabaseError> {
+        let engine = self.lock();
+        if engine.method == CopyMethod::File && !engine.space.is_named {
+            Err(DatabaseError::NoDirectory)
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn check_failure(&self) -> Result<(), CallError> {
@@ -83,78 +161,166 @@ impl DatabaseHandle {
         })
     }
 
-    /// Commits the open transaction, stores a piece, and checks the database. Also returns the request for the next piece.
-    pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<(Report, Bytes), CallError> {
+    /// Commits the open transaction, stores a piece, and checks the database and its disk.
+    pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
         self.with(|engine| {
+            let mut round = Round::default();
             engine.checkpoint = maintenance.checkpoint;
-            for reader in engine.readers.values_mut() {
-                reader.idle += 1;
-            }
-            engine.readers.retain(|_, reader| reader.idle <= IDLE_MAX);
-            engine.commit(false)?;
-            let mut report = Report::default();
+            engine.advance_clock(maintenance.now);
+            engine.tidy()?;
             if let Some(last) = maintenance.checks {
-                if let Some((source, piece)) = maintenance.piece
-                    && engine.gap(last)?.is_some()
-                    && engine.receive(source, &piece)?
-                {
-                    let nanos = length_of(&piece).saturating_mul(1_000_000_000) / engine.transfer_rate.max(1);
-                    report.stored = Some((length_of(&piece), Duration::from_nanos(nanos)));
-                }
-                report.gap = engine.gap(last)?;
-                engine.is_usable = report.gap.is_none();
-                // The node acknowledges entries from now on, so a crash must not take the state away again.
-                engine.commit(engine.is_usable)?;
-                report.deadline = engine.next_deadline()?;
+                engine.continue_fetch(last, maintenance.piece, &mut round)?;
             }
-            if let Phase::Copying { source, .. } = engine.stamp.phase {
-                report.source = source;
-            }
-            report.head = engine.stamp.head.index;
-            report.size = engine.stamp.size;
-            report.wants_snapshot = engine.is_usable && engine.at.calls > 0 && !engine.is_identified;
-            let request = engine.request(report.gap);
-            Ok((report, request))
+            engine.describe(&mut round);
+            round.request = engine.request(round.report.gap, maintenance.feature_level);
+            Ok(round)
         })
     }
 
-    /// Answers a request with a piece of about `bytes` bytes. With `is_latest`, a state that is ahead of this one is replaced.
-    pub(crate) fn serve(
-        &self,
-        to: NodeId,
-        request: &[u8],
-        bytes: usize,
-        is_latest: bool,
-    ) -> Result<Bytes, CallError> {
-        let Some(request) = unseal(request) else { return Ok(Bytes::new()) };
-        let reading = self.with(|engine| engine.plan(to, &request, is_latest))?;
-        self.read(|| reading.answer(&request, bytes.max(1)))
+    /// Answers a request with a piece, or with the next fragment of one.
+    pub(crate) fn serve(&self, service: Service, request: &[u8]) -> Result<Bytes, CallError> {
+        let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
+        let plan = self.read(|engine| engine.plan(service, &request))?;
+        let most = plan.message_bytes(service.bytes);
+        // A later view may not have the row that cannot be read.
+        let piece = attempt(|| plan.read(&request, service.bytes))
+            .inspect_err(|_| self.lock().note_unreadable(service.to))?;
+        let length = piece.bytes.len();
+        let offset = if request.offset < length { request.offset } else { 0 };
+        let fragment =
+            Fragment { offset, bytes: piece.bytes.slice(offset..length.min(offset + most)), ..piece };
+        if length > most
+            && let Some(receiver) = self.lock().receivers.get_mut(&service.to)
+        {
+            receiver.encoded = Some((request.have, piece));
+        }
+        Ok(seal(&fragment).into())
     }
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let (view, handle) = (self.with(Engine::view), self.clone());
+        let (reader, handle) = (self.read(|engine| engine.reader(DatabaseReader::Audit)), self.clone());
         Box::new(move || {
-            let view = view?;
-            handle.read(|| hash_rows(&*view)).inspect(|(_, size)| handle.lock().stamp.size = *size)
+            let reader = reader?;
+            let digest = attempt(|| hash_rows(&reader));
+            if reader.is_dropped() {
+                return Ok(None);
+            }
+            digest.inspect(|digest| handle.lock().stamp.size = digest.bytes).map(Some)
         })
     }
 }
 
 impl Engine {
-    /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
-    pub(super) fn gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
-        let (view, stamp, at) = (self.view()?, &self.stamp, self.at);
-        Ok(Some(match stamp.phase {
-            Phase::Copying { .. } => StateGap::Incomplete,
-            Phase::Void => StateGap::Foreign,
-            Phase::Whole if stamp.head.calls == 0 && at.calls > 0 => StateGap::Empty,
-            Phase::Whole if stamp.head.calls < at.calls => StateGap::Behind,
-            Phase::Whole if stamp.base > at.calls => StateGap::Ahead,
-            Phase::Whole if journal::calls_after(&*view, stamp, at)?.is_none() => StateGap::Foreign,
-            Phase::Whole if stamp.head.index > last => StateGap::Ahead,
-            Phase::Whole if !journal::leads_to_head(&*view, stamp, at)? => StateGap::Foreign,
-            Phase::Whole => return Ok(None),
-        }))
+    /// Releases the view of a receiver. It gets none for a while, so that it turns to another node.
+    fn note_unreadable(&mut self, node: NodeId) {
+        self.receivers.remove(&node);
+        self.rests_for = UNREADABLE_TICKS;
+    }
+
+    fn advance_clock(&mut self, now: Instant) {
+        self.readers.expire_queries(now, self.query_timeout);
+        if now < self.ticked_at + TICK {
+            return;
+        }
+        self.ticked_at = now;
+        self.rests_for = self.rests_for.saturating_sub(1);
+        self.fetch.pauses_for = self.fetch.pauses_for.saturating_sub(1);
+        for receiver in self.receivers.values_mut() {
+            receiver.idle += 1;
+        }
+        self.receivers.retain(|_, receiver| receiver.idle <= IDLE_MAX);
+        if self.is_usable && self.stamp.head.calls > 0 {
+            // A node works without the ballast, and the database notices a failing disk by itself.
+            let _ = self.space.grow_ballast();
+        }
+    }
+
+    /// Commits the open transaction, releases what is no longer needed, and measures the space.
+    fn tidy(&mut self) -> DatabaseResult<()> {
+        self.space.release_ballast();
+        self.commit(false)?;
+        let has_dropped = self.drop_costly_readers();
+        // A database that has not been checked may belong to another cluster.
+        let trimmed = if self.is_usable { self.trim()? } else { Vec::new() };
+        if has_dropped || !trimmed.is_empty() {
+            self.write(trimmed, has_dropped)?;
+        }
+        self.space.reusable = 0;
+        if self.space.is_tight() {
+            self.commit(true)?;
+            self.space.reusable = self.database()?.reusable_bytes()?;
+        }
+        Ok(())
+    }
+
+    /// Stores a piece or installs a part of the spool, and checks whether the database has the state.
+    fn continue_fetch(
+        &mut self,
+        last: LogIndex,
+        piece: Option<(NodeId, Bytes)>,
+        round: &mut Round,
+    ) -> DatabaseResult<()> {
+        let Round { report, resources, .. } = round;
+        self.resume_spool()?;
+        report.gap = self.gap(last)?;
+        self.is_trusted |= self.is_anchored();
+        if report.gap.is_some() {
+            if self.is_installing() || self.fetch.pauses_for > 0 {
+                // The source is not the reason for the wait, so the node stays with it.
+                report.stored = Some((0, TICK));
+            } else if let Some((source, piece)) = piece
+                && self.receive(source, &piece)?
+            {
+                let nanos = length_of(&piece).saturating_mul(1_000_000_000) / self.transfer_rate.max(1);
+                report.stored = Some((length_of(&piece), Duration::from_nanos(nanos)));
+            }
+            for _ in 0..PIECES_PER_ROUND {
+                resources.has_more = self.install_piece()?;
+            }
+            report.gap = self.gap(last)?;
+        }
+        self.is_usable = report.gap.is_none();
+        // The node acknowledges entries from now on, so a crash must not take the state away again.
+        self.commit(self.is_usable)?;
+        if self.is_usable {
+            self.is_trusted = true;
+            self.discard_spool()?;
+            self.fetch = Fetch::default();
+            if self.is_current() {
+                // Below feature level 6, a copy does not name its version.
+                self.version = self.version.max(Some(self.snapshot_version));
+            }
+        }
+        report.deadline = self.next_deadline()?;
+        Ok(())
+    }
+
+    fn describe(&mut self, round: &mut Round) {
+        let Round { report, resources, .. } = round;
+        if let Some(spool) = &self.fetch.spool {
+            report.source = spool.source;
+            resources.copied_bytes = spool.end.offset;
+        } else if let Phase::Copying { source, .. } = self.stamp.phase {
+            report.source = source;
+            resources.copied_bytes = self.stamp.size;
+        }
+        report.head = self.stamp.head.index;
+        report.size = self.stamp.size;
+        report.wants_snapshot = self.is_usable && self.at.calls > 0 && !self.is_identified;
+        let in_journal =
+            self.trim_waits_for.map(|node| (self.stamp.journal_bytes, DatabaseReader::Transfer(node)));
+        let oldest = self.readers.oldest().max(in_journal).filter(|(bytes, _)| *bytes > 0);
+        resources.usage = DatabaseUsage {
+            free_bytes: self.space.free(),
+            journal_bytes: self.stamp.journal_bytes,
+            oldest_reader: oldest.map(|(_, reader)| reader),
+            retained_bytes: oldest.map_or(0, |(bytes, _)| bytes),
+            dropped_readers: self.readers.dropped,
+        };
+        resources.is_full = self.space.review();
+        resources.window = self.space.window(self.unsynced_cost);
+        resources.dropped = self.readers.unreported.take();
+        resources.missing_bytes = self.fetch.missing_bytes;
     }
 }

@@ -1,8 +1,9 @@
 //! The journal: the latest calls that have changed a database, with their answers, stored in that database.
 //!
 //! ```text
-//!   record 0   the stamp: the revision of the rows, and the call at which the journal begins
-//!   record n   the calls of one commit, of which the last one leads to revision n
+//!   record 0         the stamp: the revision of the rows, and the call at which the journal begins
+//!   record n         the calls of one commit, of which the last one leads to revision n
+//!   record 2⁶³ − 1   the anchor, once the node has had to fetch a state
 //! ```
 //!
 //! A record is a format byte, its value, and an XXH3-64 checksum. So are the messages of a transfer.
@@ -16,7 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::database::{Database, DatabaseResult, View};
 use crate::application::access::Principal;
-use crate::application::state_machine::Context;
+use crate::application::state_machine::{Context, StateMachine};
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::{saturating_u64, to_u64};
@@ -25,6 +26,8 @@ use crate::base::primitives::{saturating_u64, to_u64};
 pub(super) const FORMAT: u8 = 1;
 /// Number of the record that holds the stamp.
 pub(super) const STAMP: u64 = 0;
+/// Number of the record that holds the anchor. Release 0.1.3 never reads it.
+pub(super) const ANCHOR: u64 = i64::MAX.unsigned_abs();
 
 /// Identifies a state by the calls that have produced it. States of different clusters have different revisions.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -84,8 +87,7 @@ impl Call {
 
     /// Makes the call, and keeps its answer.
     pub(super) fn make(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
-        let Call { index, time, session, caller, feature_level, version, .. } = *self;
-        let context = Context { index, time, session, caller, feature_level, version };
+        let context = self.context();
         match &self.kind {
             Kind::Command(command) => database.apply(&context, command).map(|answer| self.answer = answer),
             Kind::SessionEnd(session) => database.session_ended(&context, *session),
@@ -93,6 +95,24 @@ impl Call {
             Kind::Timer => database.deadline_reached(&context),
             Kind::Recovery => database.recovered(&context),
         }
+    }
+
+    /// Makes the call on a state machine that is being imported, and returns its answer.
+    pub(super) fn make_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
+        let context = self.context();
+        match &self.kind {
+            Kind::Command(command) => return Ok(machine.try_apply(&context, command)?),
+            Kind::SessionEnd(session) => machine.session_ended(&context, *session),
+            Kind::Raise => machine.raised(&context),
+            Kind::Timer => machine.deadline_reached(&context),
+            Kind::Recovery => machine.recovered(&context),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn context(&self) -> Context {
+        let Call { index, time, session, caller, feature_level, version, .. } = *self;
+        Context { index, time, session, caller, feature_level, version }
     }
 
     /// Returns its approximate length in a record.
@@ -126,6 +146,15 @@ pub(super) enum Phase {
     Void,
 }
 
+/// Ties the rows to snapshots that the journal does not lead to, for a [survivor](super::survivor).
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Anchor {
+    /// Revisions of the same history as the rows.
+    pub(super) snapshots: Vec<Revision>,
+    /// Version of the rows, unless the journal has a call.
+    pub(super) version: u16,
+}
+
 /// The reason why a node's database lacks the state that its log continues from.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
@@ -156,7 +185,11 @@ pub(super) struct Record {
 }
 
 pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = vec![FORMAT];
+    seal_as(FORMAT, value)
+}
+
+pub(super) fn seal_as(format: u8, value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![format];
     codec::encode_into(value, &mut bytes);
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     bytes
@@ -170,7 +203,11 @@ pub(super) fn checked(bytes: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (_, value) = checked(bytes).filter(|(format, _)| *format == FORMAT)?;
+    unseal_as(FORMAT, bytes)
+}
+
+pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
+    let (_, value) = checked(bytes).filter(|(found, _)| *found == format)?;
     codec::decode_state(value).ok()
 }
 

@@ -25,16 +25,34 @@
 //! | `database` | The traits that a user implements |
 //! | `journal` | Revisions, and the format of records |
 //! | `engine` | Batches, commits and the replay |
-//! | `transfer` | Both sides of a transfer, without a network or a node |
+//! | `readers` | A view for each reader, and the bound on what it retains |
+//! | `space`, `directory` | The free space, and the node's own files |
+//! | `messages`, `source`, `receiver`, `spool` | A transfer, without a network or a node |
 //! | `handle` | The operations that a node runs in jobs |
-//! | `archive` | Export and import for backups |
+//! | `survivor` | A forced recovery in the middle of a transfer |
+//! | `archive`, `import` | Backups, and the move of a state from memory |
 
+#[cfg_attr(
+    not(feature = "driver-core"),
+    expect(dead_code, reason = "only the storage layer restores a backup")
+)]
 mod archive;
 mod database;
+mod directory;
 mod engine;
+mod error;
 mod handle;
+mod import;
+#[cfg(feature = "knobs")]
+mod inspection;
 mod journal;
-mod transfer;
+mod messages;
+mod readers;
+mod receiver;
+mod source;
+mod space;
+mod spool;
+mod survivor;
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
@@ -43,11 +61,21 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 pub(crate) use self::archive::Archive;
-pub use self::database::{Database, DatabaseResult, JournalChange, View};
-use self::engine::{Engine, attempt};
-pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, RowHasher};
+pub use self::database::{CopyMethod, Database, DatabaseResult, Deadline, JournalChange, ReceivedFile, View};
+#[cfg(feature = "driver-core")]
+pub(crate) use self::directory::Directory;
+use self::engine::Engine;
+pub use self::error::DatabaseError;
+pub use self::handle::DatabaseUsage;
+pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Round, RowHasher};
+#[cfg(feature = "driver-core")]
+pub(crate) use self::import::IN_MEMORY;
+use self::import::TypedImporter;
 pub use self::journal::StateGap;
-use self::journal::{Call, FORMAT, Kind, Phase, Revision, STAMP, Stamp, seal, unseal};
+use self::journal::{Call, Kind, Revision, seal, unseal};
+pub use self::readers::DatabaseReader;
+pub(crate) use self::source::{RowDigest, Service};
+pub(crate) use self::space::disk_cost;
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
 use crate::application::access::Authorizer;
 use crate::application::state_machine::CallError;
@@ -69,58 +97,42 @@ pub struct Stored {
     is_found: AtomicBool,
 }
 
-/// The reason why a node cannot use a [`Database`].
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum DatabaseError {
-    /// The database has returned this error, or has panicked.
-    #[error("the database has failed: {0}; check its disk")]
-    Failed(String),
-    /// The database has rows, but no journal. Nothing was changed.
-    #[error(
-        "the database has rows that no node has written; start with an empty one, and import the data with commands"
-    )]
-    NotEmpty,
-    /// The journal has this format, which a later release has written. Nothing was changed.
-    #[error(
-        "the database's journal has format {0}, but this build reads format {FORMAT}; use the build that wrote it"
-    )]
-    Format(u8),
-    /// The database does not match the data directory, and there is no other voter that could lead meanwhile. Nothing was
-    /// changed.
-    #[error("{0}; use the database that belongs to this data directory, or restore a backup")]
-    Gap(StateGap),
-}
-
 impl Stored {
-    /// Reads how far a database has come. This takes constant time.
+    /// Reads how far a database has come, which takes constant time. A new one gets its [initial data](Database::initialize).
     ///
     /// # Errors
     ///
     /// [`DatabaseError`] if the database fails, has rows that no node has written, or has an unknown format.
     pub fn open(database: impl Database) -> Result<Stored, DatabaseError> {
-        let read = || {
-            let (view, mut has_rows) = (database.view()?, false);
-            view.rows(None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
-            Ok((view.journal(STAMP)?.map(|(_, record)| record), has_rows))
-        };
-        let stamp = match attempt(read).map_err(DatabaseError::from)? {
-            (None, true) => return Err(DatabaseError::NotEmpty),
-            (None, false) => Stamp::default(),
-            (Some(record), _) => match journal::checked(&record) {
-                Some((format, _)) if format != FORMAT => return Err(DatabaseError::Format(format)),
-                Some(_) | None => unseal(&record).unwrap_or(Stamp { phase: Phase::Void, ..Stamp::default() }),
-            },
-        };
         let (rules, authorizer) = (database.rules(), database.authorizer());
-        let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::new(Box::new(database), stamp))));
+        let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::open(Box::new(database))?)));
         Ok(Stored { handle, rules, authorizer, is_found: AtomicBool::new(false) })
+    }
+
+    /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
+    ///
+    /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A restore loads
+    /// the backup into it. `import` then gets the database with its initial data, that state machine and the active version, and
+    /// writes the state in the open transaction. See [the guide](crate::guide::state_on_disk#move-a-state-from-memory).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`open`](Stored::open).
+    pub fn open_with_import<D: Database, M: StateMachine + Send + 'static>(
+        database: D,
+        previous: M,
+        import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
+    ) -> Result<Stored, DatabaseError> {
+        let stored = Stored::open(database)?;
+        stored.handle.lock().importer = Some(Box::new(TypedImporter { machine: previous, import }));
+        Ok(stored)
     }
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
     ///
     /// A node that has missed less gets only the commands, and otherwise a copy of all rows. The journal is longer while a
-    /// restart or a transfer needs it.
+    /// restart or a transfer needs it, and shorter while disk space is. This is also the allowance of a
+    /// [reader](crate::guide::state_on_disk#readers).
     #[must_use]
     pub fn journal_bytes(self, bytes: u64) -> Stored {
         self.handle.lock().journal_bytes = bytes;
@@ -136,29 +148,26 @@ impl Stored {
         self
     }
 
-    /// Returns the number of calls in the database, the index of the last one, and a view of the rows. Returns `None` if
-    /// the rows are incomplete, or the database has failed.
-    #[doc(hidden)]
+    /// Sets the free space below which the [disk counts as full](crate::guide::state_on_disk#disk-space). The default is 64 MiB.
+    ///
+    /// It must be at least four times as much as one command can write, including a deletion.
     #[must_use]
-    pub fn contents(&self) -> Option<(u64, LogIndex, Arc<dyn View>)> {
-        let contents = |engine: &mut Engine| {
-            let Stamp { head, phase, .. } = engine.stamp.clone();
-            Ok((phase == Phase::Whole).then_some((head.calls, head.index, engine.view()?)))
-        };
-        self.handle.with(contents).ok()?
+    pub fn reserve_bytes(self, bytes: u64) -> Stored {
+        self.handle.lock().space.reserve = bytes;
+        self
     }
 
-    /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.
-    #[cfg(feature = "knobs")]
-    #[doc(hidden)]
-    pub fn tamper(&self, context: &Context, command: &[u8]) -> bool {
-        let tamper = |engine: &mut Engine| {
-            engine.database()?.apply(context, command)?;
-            engine.commit(false)?;
-            engine.write(Vec::new(), false)
-        };
-        let is_current = self.handle.lock().is_current();
-        is_current && self.handle.with(tamper).is_ok()
+    /// Sets the time after which the [`Deadline`] of a query passes, up to two seconds late. The default is 60 s.
+    #[must_use]
+    pub fn query_timeout(self, timeout: Duration) -> Stored {
+        self.handle.lock().query_timeout = timeout;
+        self
+    }
+
+    /// Returns the log index of the last change in the database, by which you can compare the survivors of a quorum loss.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        self.handle.lock().stamp.head.index
     }
 
     pub(crate) fn handle(&self) -> &DatabaseHandle {
@@ -176,18 +185,17 @@ impl Stored {
     }
 
     fn prepare(&self, context: QueryContext, query: &[u8]) -> Frozen {
-        let view = self.handle.with(|engine| engine.is_current().then(|| engine.view()).transpose());
-        let query = Bytes::copy_from_slice(query);
+        let open = |engine: &mut Engine| {
+            engine.is_current().then(|| engine.reader(DatabaseReader::Query)).transpose()
+        };
+        let (reader, query) = (self.handle.read(open), Bytes::copy_from_slice(query));
         Frozen::fallible(move || {
-            let view = view?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
-            view.query(&context, &query).map_err(CallError::new)
+            let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
+            reader
+                .view()
+                .and_then(|view| view.query_until(&context, &query, &reader.deadline))
+                .map_err(CallError::new)
         })
-    }
-}
-
-impl From<CallError> for DatabaseError {
-    fn from(error: CallError) -> DatabaseError {
-        DatabaseError::Failed(error.message)
     }
 }
 
@@ -279,12 +287,18 @@ impl StateMachine for Stored {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.restore_as(1, snapshot)
+    }
+
+    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         if !self.is_found.load(Ordering::Relaxed) {
             return Err(RestoreError(NOT_FORWARDED.to_owned()));
         }
-        let in_memory =
-            || RestoreError("it holds a state in memory, but this binary has its state on disk".to_owned());
-        self.handle.lock().move_to(revision_in(snapshot).ok_or_else(in_memory)?);
+        let mut engine = self.handle.lock();
+        match revision_in(snapshot) {
+            Some(revision) => engine.move_to(revision, version),
+            None => engine.importing_machine()?.restore_as(version, snapshot)?,
+        }
         Ok(())
     }
 }

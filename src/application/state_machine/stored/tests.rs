@@ -87,12 +87,15 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
         receiver.handle.maintain(maintenance).unwrap()
     };
     for _ in 0..100 {
-        let (Report { gap: Some(_), .. }, request) = maintain(None) else { return };
-        let piece = source.handle.serve(node, &request, 100, true).unwrap();
+        let Round { report: Report { gap: Some(_), .. }, request, .. } = maintain(None) else { return };
+        let piece = source
+            .handle
+            .serve(Service { to: node, bytes: 100, is_latest: true, copy_id: 1 }, &request)
+            .unwrap();
         assert!(piece.len() < 250, "a message has {} bytes", piece.len());
         let mut flipped = piece.to_vec();
         flipped[piece.len() / 2] ^= 1;
-        assert_eq!(maintain(Some(flipped.into())).0.stored, None);
+        assert_eq!(maintain(Some(flipped.into())).report.stored, None);
         maintain(Some(piece.clone()));
         maintain(Some(piece));
     }

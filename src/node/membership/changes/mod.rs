@@ -7,7 +7,7 @@
 //! lost when a leader fails.
 //!
 //! No change is made that the reachable members could not commit, or after which they could not continue: the voters
-//! that were active recently must be a majority of the old membership and of the new one. A leader never promotes a
+//! that were active recently, and have their state, must be a majority of the old membership and of the new one. A leader never promotes a
 //! silent learner, which would only add another missing voter.
 //!
 //! No running member is removed while no other running one has a complete copy of its partitions. An operator may remove a silent one,
@@ -44,7 +44,7 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::requests::authority::is_revoked;
 use crate::node::requests::proposals::Proposals;
-use crate::node::{Caller, MemberStatus, Members, Output, Rejection, Reply, api};
+use crate::node::{Caller, MemberStatus, Members, Output, Problem, Rejection, Reply, api};
 use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 
 /// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
@@ -93,6 +93,18 @@ impl MemberTracker {
         heard.chain([cx.config.id]).collect()
     }
 
+    /// Returns the active members that can acknowledge entries.
+    pub(in crate::node) fn working_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+        self.active_members(cx).into_iter().filter(|node| !cx.is_fetching(*node)).collect()
+    }
+
+    /// Returns the problem of a leader that needs a voter without its state for a quorum.
+    pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
+        let members = cx.membership().filter(|_| cx.leads())?;
+        let node = members.members().find(|node| members.is_voter(*node) && cx.is_fetching(*node))?;
+        (!members.is_quorum(&self.working_members(cx))).then_some(Problem::QuorumAwaitsState { node })
+    }
+
     /// Schedules the next review, which is needed only while there are learners.
     pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
         let is_needed = |raft: &Raft| {
@@ -129,7 +141,7 @@ impl MemberTracker {
     /// Returns the learners that are active and have caught up. Both are necessary: in an idle cluster, a learner
     /// that has failed still has the whole log.
     fn ready_learners(&self, cx: &Context) -> BTreeSet<NodeId> {
-        self.active_members(cx).intersection(&self.caught_up).copied().collect()
+        self.working_members(cx).intersection(&self.caught_up).copied().collect()
     }
 
     /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
@@ -177,7 +189,7 @@ impl MemberTracker {
     }
 
     fn have_quorum(&self, cx: &Context, old: &Membership, new: &Membership) -> bool {
-        let active = self.active_members(cx);
+        let active = self.working_members(cx);
         old.is_quorum(&active) && new.is_quorum(&active)
     }
 
@@ -324,7 +336,7 @@ impl MemberTracker {
         let voters = cx.membership()?;
         match wanted {
             Some(node) => {
-                (voters.voters().contains(&node) && self.active_members(cx).contains(&node)).then_some(node)
+                (voters.voters().contains(&node) && self.working_members(cx).contains(&node)).then_some(node)
             }
             None => self.best_successor(cx, voters),
         }
@@ -344,7 +356,7 @@ impl MemberTracker {
     /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
     fn successors(&self, cx: &Context, next: &Membership) -> Vec<Progress> {
         let Some(raft) = &cx.raft else { return Vec::new() };
-        let active = self.active_members(cx);
+        let active = self.working_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
             *node != cx.config.id

@@ -379,6 +379,9 @@ fn join_step_for_other_disk(cx: &Context, tracker: &MemberTracker, from: NodeId,
         let reason = "without this node, the live voters do not form a quorum".to_owned();
         return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
     }
+    if !raft.membership().is_quorum(&(&active & &tracker.working_members(cx))) {
+        return JoinStep::Nothing;
+    }
     match raft.check_change(&suspend) {
         Ok(_) => JoinStep::Suspend(suspend),
         Err(ChangeError::UnderWay) => JoinStep::Nothing,

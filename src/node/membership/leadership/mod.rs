@@ -84,6 +84,11 @@ impl Leadership {
         self.defers && cx.leader().is_some()
     }
 
+    /// Reports a change of the fitness without waiting for the next review.
+    pub(in crate::node) fn review_soon(&mut self, cx: &Context) {
+        self.reviews_at = cx.now;
+    }
+
     /// Returns whether this leader is about to resign.
     pub(in crate::node) fn has_rival(&self) -> bool {
         !self.rivals.is_empty()
@@ -197,6 +202,12 @@ impl Part for Leadership {
         self.attempts = 0;
         if standing.leader.is_some() {
             self.reviews_at = cx.now;
+        }
+    }
+
+    fn handle_restored(&mut self, cx: &mut Context) {
+        if cx.lacks_state {
+            self.review_soon(cx);
         }
     }
 

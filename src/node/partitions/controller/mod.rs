@@ -188,7 +188,11 @@ impl Part for Control {
 
 fn speed(cx: &Context, node: NodeId) -> Speed {
     let fitness = cx.fitness_of(node);
-    Speed { delay: fitness.delay(0), delay_to_beat: fitness.delay_to_beat(&cx.config.timing, 0) }
+    Speed {
+        lacks_state: cx.is_fetching(node),
+        delay: fitness.delay(0),
+        delay_to_beat: fitness.delay_to_beat(&cx.config.timing, 0),
+    }
 }
 
 /// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::application::access::Permissions;
-use crate::application::state_machine::{Frozen, QueryContext, StateMachine, catch_panic};
+use crate::application::state_machine::{DatabaseReader, Frozen, QueryContext, StateMachine, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
@@ -223,9 +223,13 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn end_frozen_query(&mut self, job: JobId, outcome: FrozenOutcome) {
         let Some((id, applied)) = self.state.executor.end_frozen(job) else { return };
         let reply = match outcome {
-            FrozenOutcome::Answer(answer) => Reply::Answer { applied, answer },
+            FrozenOutcome::Answer(answer) => {
+                self.cx.database.note_success(DatabaseReader::Query);
+                Reply::Answer { applied, answer }
+            }
             FrozenOutcome::Panicked(message) => self.reject_panicked(message),
             FrozenOutcome::Failed(reason) => {
+                self.cx.database.note_failure(self.cx.now, DatabaseReader::Query);
                 self.cx.event(Event::QueryFailed { reason });
                 self.cx.reject(Rejection::Busy)
             }

@@ -163,7 +163,7 @@ async fn ask_if_supported(
 fn reason_of(answer: Option<(ExportResult, Bytes)>) -> String {
     match answer {
         Some((ExportResult::Failed, reason)) => {
-            format!("its database has failed: {}", String::from_utf8_lossy(&reason))
+            format!("its database could not be read: {}", String::from_utf8_lossy(&reason))
         }
         Some(_) | None => "it has restarted, or the output was blocked for minutes".to_owned(),
     }

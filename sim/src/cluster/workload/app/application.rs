@@ -36,7 +36,8 @@ pub trait Application: Clone {
     /// Opens the state machine of a node whose state is [on disk](rivven_cluster::state_machine::Stored).
     ///
     /// `disk` belongs to the node. It survives the process, and loses power and fails together with the node's log. It is
-    /// a redb `StorageBackend`. The default ignores it, and calls [`machine_of`](Application::machine_of).
+    /// a redb `StorageBackend`, and has [named files](Device::files) for other engines and for `Stored::folder`. The
+    /// default ignores it, and calls [`machine_of`](Application::machine_of).
     ///
     /// # Errors
     ///
@@ -85,6 +86,12 @@ pub trait Application: Clone {
     /// Return `true` only if the state machine is a [`KeyValue`](rivven_cluster::KeyValue) or a
     /// [`WithMap`](rivven_cluster::kv::WithMap).
     fn coordinates(&self) -> bool {
+        false
+    }
+
+    /// Returns whether clients fill the disks of the built-in application's databases.
+    #[doc(hidden)]
+    fn has_hoarders(&self) -> bool {
         false
     }
 

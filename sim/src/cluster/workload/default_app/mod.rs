@@ -4,6 +4,7 @@
 
 mod binary;
 mod on_disk;
+mod retention;
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,15 @@ use rivven_cluster::wire::codec;
 
 pub use self::binary::{Binary, Impostor};
 use self::on_disk::LedgerOnDisk;
+pub(super) use self::on_disk::{DISCARD, HOARD};
 use super::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 use super::ledger::{self, Ledger};
 use crate::cluster::scenario::conditions::{OnDisk, Program};
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::storage::block_device::Device;
+
+/// Reserve on the disk of a database, in bytes.
+const RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// The built-in application. Each client uses one private key, some shared keys, and the accounts of the ledger.
 #[derive(Clone, Debug)]
@@ -78,14 +83,26 @@ impl Application for DefaultApp {
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Binary> {
-        let (stored, limits) = match (self.machine_of(release), self.on_disk) {
-            (Binary::First(_), Some(limits)) => (Stored::open(LedgerOnDisk::<1>::open(disk)?)?, limits),
-            (Binary::Second(_), Some(limits)) => (Stored::open(LedgerOnDisk::<2>::open(disk)?)?, limits),
+        let (mut stored, limits) = match (self.machine_of(release), self.on_disk) {
+            (Binary::First(_), Some(limits)) => {
+                (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), limits)?)?, limits)
+            }
+            (Binary::Second(_), Some(limits)) => {
+                (Stored::open(LedgerOnDisk::<2>::open(disk.clone(), limits)?)?, limits)
+            }
             (in_memory, _) => return Ok(in_memory),
         };
+        if limits.capacity > 0 {
+            disk.set_capacity(limits.capacity);
+            stored = stored.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
+        }
         let both =
             WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
         Ok(Binary::OnDisk(both.machine_since(if self.program == Program::MapUpgrade { 2 } else { 1 })))
+    }
+
+    fn has_hoarders(&self) -> bool {
+        self.on_disk.is_some_and(|limits| limits.fills)
     }
 
     fn impostor(&self) -> Option<Binary> {

@@ -1,10 +1,11 @@
 //! The [ledger](crate::cluster::workload::ledger) as a [`Database`], on redb.
 //!
 //! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of that one's
-//! snapshot, so that a transfer takes several pieces.
+//! snapshot, so that a transfer takes several pieces. The rows of the [hoarders](crate::cluster::workload) follow them.
 
 use core::time::Duration;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::{
@@ -12,11 +13,17 @@ use redb::{
     WriteTransaction,
 };
 use rivven_cluster::access::Authorizer;
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::state_machine::{
-    Context, Database, DatabaseResult, JournalChange, QueryContext, Rules, StateMachine, View,
+    Context, CopyMethod, Database, DatabaseResult, JournalChange, QueryContext, ReceivedFile, Rules,
+    StateMachine, View,
 };
+use rivven_cluster::wire::codec;
 use rivven_cluster::{Replicated, Typed};
 
+use super::retention::{Retention, ViewAge};
+use crate::cluster::scenario::conditions::OnDisk;
 use crate::cluster::storage::block_device::Device;
 use crate::cluster::workload::ledger::Ledger;
 
@@ -24,12 +31,27 @@ const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");
 /// Length of a row's value, in bytes.
 const ROW_BYTES: usize = 16;
+/// The commands that add a large row, and that delete all such rows. The ledger in memory ignores them.
+pub(in crate::cluster::workload) const HOARD: &[u8] = b"hoard";
+pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
+/// First byte of the key of such a row, and the length of its value.
+const HOARDED: &[u8] = &[0xff];
+const HOARDED_BYTES: usize = 16_000;
+
+/// The content of the file as which the database is copied.
+#[derive(Default, serde::Deserialize, serde::Serialize)]
+struct Dump {
+    rows: Vec<(Bytes, Bytes)>,
+    journal: Vec<(u64, Bytes)>,
+}
 
 /// A ledger of a release, and its database.
 pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     open: Option<WriteTransaction>,
     database: redb::Database,
     disk: Device,
+    copies_file: bool,
+    retention: Retention,
     /// The state with the open transaction; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
     /// The version under which that state has changed, if it differs from the rows.
@@ -37,9 +59,17 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
 }
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
-    pub(super) fn open(disk: Device) -> DatabaseResult<Self> {
+    pub(super) fn open(disk: Device, limits: OnDisk) -> DatabaseResult<Self> {
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
-        let mut ledger = LedgerOnDisk { open: None, database, disk, ledger: None, changed: None };
+        let mut ledger = LedgerOnDisk {
+            open: None,
+            database,
+            disk,
+            copies_file: limits.copies_file,
+            retention: Retention::new(limits.journal_bytes),
+            ledger: None,
+            changed: None,
+        };
         ledger.transaction()?.open_table(ROWS)?;
         ledger.commit(&[], false)?;
         Ok(ledger)
@@ -51,7 +81,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     }
 
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
-        let read = || Rows::<RELEASE>(self.database.begin_read()?).ledger();
+        let read = || Rows::<RELEASE>(self.database.begin_read()?, Arc::default()).ledger();
         let ledger = self.ledger.take().map_or_else(read, Ok)?;
         Ok(self.ledger.insert(ledger))
     }
@@ -72,9 +102,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     /// Writes the version and the state to the rows.
     fn save(&mut self, version: u16) -> DatabaseResult<()> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
-        let transaction = self.transaction()?;
-        transaction.delete_table(ROWS)?;
-        let mut rows = transaction.open_table(ROWS)?;
+        let mut rows = self.transaction()?.open_table(ROWS)?;
+        rows.retain_in(..HOARDED, |_, _| false)?;
         for (number, slice) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
             rows.insert(&number.to_be_bytes()[..], slice)?;
         }
@@ -92,7 +121,39 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
+        if command == HOARD {
+            self.insert(&[HOARDED, &context.index.value().to_be_bytes()].concat(), &[1; HOARDED_BYTES])?;
+        } else if command == DISCARD {
+            self.transaction()?.open_table(ROWS)?.retain_in(HOARDED.., |_, _| false)?;
+        }
         Ok(self.change(context, |ledger| ledger.try_apply(context, command))??)
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        command == HOARD
+    }
+
+    fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
+        let stats = self.database.begin_write()?.stats()?;
+        Ok(self.disk.allocated_bytes().saturating_sub(stats.allocated_pages() * to_u64(stats.page_size())))
+    }
+
+    fn copy_method(&self) -> CopyMethod {
+        if self.copies_file { CopyMethod::File } else { CopyMethod::Rows }
+    }
+
+    fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        let file = self.disk.files().open(file.name())?;
+        let mut bytes = vec![0; to_usize(file.length()?)];
+        file.read(0, &mut bytes)?;
+        let Dump { rows, journal } = if bytes.is_empty() { Dump::default() } else { codec::decode(&bytes)? };
+        self.clear()?;
+        for (key, value) in rows {
+            self.insert(&key, &value)?;
+        }
+        let journal: Vec<_> =
+            journal.into_iter().map(|(number, record)| (number, Some(record.into()))).collect();
+        self.commit(&journal, true)
     }
 
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
@@ -127,6 +188,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
+        self.retention.commit(journal)?;
         self.changed.take().map_or(Ok(()), |version| self.save(version))?;
         let mut transaction = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
         let mut records = transaction.open_table(JOURNAL)?;
@@ -142,24 +204,36 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
-        Ok(Box::new(Rows::<RELEASE>(self.database.begin_read()?)))
+        Ok(Box::new(Rows::<RELEASE>(self.database.begin_read()?, self.retention.open_view())))
     }
 }
 
 /// A read transaction.
-struct Rows<const RELEASE: u16>(ReadTransaction);
+struct Rows<const RELEASE: u16>(ReadTransaction, Arc<ViewAge>);
 
 impl<const RELEASE: u16> Rows<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
         let (mut ledger, mut state) = (Typed::default(), Vec::new());
-        self.rows(None, &mut |_, slice| {
-            state.extend_from_slice(slice);
-            true
-        })?;
+        for row in self.0.open_table(ROWS)?.range(..HOARDED)? {
+            state.extend_from_slice(row?.1.value());
+        }
         if let Some((version, state)) = state.split_first_chunk() {
             ledger.restore_as(u16::from_le_bytes(*version), state)?;
         }
         Ok(ledger)
+    }
+
+    fn dump(&self) -> DatabaseResult<Vec<u8>> {
+        let mut dump = Dump::default();
+        for row in self.0.open_table(ROWS)?.range::<&[u8]>(..)? {
+            let (key, value) = row?;
+            dump.rows.push((Bytes::copy_from_slice(key.value()), Bytes::copy_from_slice(value.value())));
+        }
+        for record in self.0.open_table(JOURNAL)?.range(0..)? {
+            let (number, record) = record?;
+            dump.journal.push((number.value(), Bytes::copy_from_slice(record.value())));
+        }
+        Ok(codec::encode(&dump))
     }
 }
 
@@ -170,8 +244,23 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
         let rows = self.0.open_table(ROWS)?;
-        let mut range = rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))?;
-        while range.next().transpose()?.is_some_and(|(key, value)| visit(key.value(), value.value())) {}
+        for row in rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))? {
+            let (key, value) = row?;
+            self.1.note_read(key.value().len() + value.value().len());
+            if !visit(key.value(), value.value()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn file_length(&self) -> DatabaseResult<u64> {
+        Ok(to_u64(self.dump()?.len()))
+    }
+
+    fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
+        self.1.note_read(buffer.len());
+        buffer.copy_from_slice(&self.dump()?[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }
 

@@ -7,7 +7,6 @@ use rivven_cluster::driver::backup::{Backup, Report};
 use rivven_cluster::driver::{SegmentStorage, Storage as _};
 use rivven_cluster::node::{Config, Node, Partitioning};
 use rivven_cluster::partition::log::{Change, Logs, What};
-use rivven_cluster::state_machine::StateMachine as _;
 use rivven_cluster::time::Instant;
 
 use super::World;
@@ -34,12 +33,12 @@ impl<A: Application> World<A> {
     fn restore_elsewhere(&self, file: &[u8], report: &Report) -> Result<Restored, Box<dyn Error>> {
         let (owner, folder) = (&report.contents.owner, SimFolder::default());
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
-        let machine = Recorded::new(DatabaseDisk::default().open(&self.app, self.app.releases())?, false);
-        let backup = machine
-            .stored()
-            .into_iter()
-            .fold(Backup::open(file, owner)?.at(self.wall()), Backup::with_database);
+        let mut disk = DatabaseDisk::default();
+        let mut machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
+        let backup = Backup::open(file, owner)?.at(self.wall()).for_machine(&mut machine)?;
         let last = backup.restore_to(&folder.attach(), open)?.last;
+        drop(machine);
+        let machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
         let mut storage = open(folder.attach())?;
         let (durable, mut logs) = (storage.recover()?, Logs::default());
         for (partition, log) in durable.logs.iter() {

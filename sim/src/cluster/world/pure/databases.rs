@@ -8,9 +8,8 @@ use super::World;
 use super::process::Process;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::storage::content::Content;
 use crate::cluster::workload::app::{Application, Call, Ticket};
-use crate::cluster::world::disk::DatabaseDisk;
+use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};
 use crate::kit::runtime::choice::{Draw, pick};
 
@@ -32,7 +31,7 @@ impl<A: Application> World<A> {
             return;
         }
         let image = match by {
-            Substitute::Empty => Content::default(),
+            Substitute::Empty => DatabaseImage::default(),
             Substitute::Stale => self.host(node).old_database.clone(),
             Substitute::Foreign => self.foreign_database(window),
         };
@@ -46,9 +45,9 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the database of a cluster with the same application and other commands.
-    fn foreign_database(&mut self, window: &Window) -> Content {
+    fn foreign_database(&mut self, window: &Window) -> DatabaseImage {
         let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
-        let Ok(mut machine) = disk.open(&self.app, 1) else { return Content::default() };
+        let Ok(mut machine) = disk.open(&self.app, 1) else { return DatabaseImage::default() };
         let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
         let stride = *pick(choices, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
@@ -67,7 +66,7 @@ impl<A: Application> World<A> {
     pub(super) fn database_has_failed(&mut self, node: u64, error: &str) {
         let database = &self.host(node).disk.database;
         if database.may_be_foreign && error.contains("another cluster") {
-            self.host(node).disk.database.replace(Content::default());
+            self.host(node).disk.database.replace(DatabaseImage::default());
             self.checkers.database_changed(self.roster.id(node));
         } else if !database.may_fail {
             let what =

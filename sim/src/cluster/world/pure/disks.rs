@@ -3,14 +3,18 @@
 use rivven_cluster::id::{ReadId, WriteId};
 use rivven_cluster::node::{Input, Node, Request, WriteBatch};
 use rivven_cluster::partition::log::Read;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Snapshot;
 
 use super::World;
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{LogUsage, Rule};
+use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::workload::app::Application;
+use crate::cluster::world::decay::SEGMENT_BYTES;
+use crate::cluster::world::identities::owner;
 use crate::kit::faults::FaultKind;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
@@ -218,6 +222,36 @@ impl<A: Application> World<A> {
         let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
         let has_room = faults == DiskFaults::default() && host.disk.regains_room();
         host.process.as_ref()?.node().filter(|_| has_room).map(Node::room_is_back)
+    }
+
+    /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.
+    pub(super) fn measure_logs(&mut self) {
+        let (shape, snapshot_bytes) = (&self.scenario.shape, self.scenario.shape.snapshot_bytes);
+        if shape.store != Store::Segments || snapshot_bytes == 0 {
+            return;
+        }
+        for host in 1..=shape.nodes {
+            let (id, state) = (self.roster.id(host), &mut self.hosts[super::place(host)]);
+            if state.process.as_ref().and_then(Process::node).is_none() || state.disk.is_busy() {
+                continue;
+            }
+            while state.disk.tidy() {}
+            let Ok(durable) = state.disk.look(&owner(id)) else { continue };
+            let files = state.disk.files().into_iter().filter(|(name, _)| !name.starts_with("quarantine"));
+            let usage = LogUsage {
+                used: files.map(|(_, bytes)| to_u64(bytes.len())).sum(),
+                records: durable
+                    .logs
+                    .iter()
+                    .flat_map(|(_, log)| log.batches())
+                    .map(|batch| u64::from(batch.length))
+                    .sum(),
+                state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
+                snapshot_bytes,
+                segment: SEGMENT_BYTES,
+            };
+            self.checkers.measure_log(id, usage);
+        }
     }
 
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further

@@ -9,8 +9,8 @@ use super::event::Event;
 use super::process::Process;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
-use crate::cluster::storage::content::Content;
 use crate::cluster::workload::app::Application;
+use crate::cluster::world::disk::DatabaseImage;
 use crate::cluster::world::disk::NodeDisk;
 use crate::cluster::world::names::Address;
 use crate::cluster::world::stored::Image;
@@ -65,7 +65,7 @@ pub(super) struct Host<M> {
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) images: BTreeMap<usize, Image>,
     /// An old copy of the database.
-    pub(super) old_database: Content,
+    pub(super) old_database: DatabaseImage,
 }
 
 impl<M: StateMachine> Host<M> {
@@ -95,7 +95,7 @@ impl<M: StateMachine> Host<M> {
             slow: None,
             drifting: None,
             images: BTreeMap::new(),
-            old_database: Content::default(),
+            old_database: DatabaseImage::default(),
         }
     }
 

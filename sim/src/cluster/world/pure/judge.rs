@@ -68,6 +68,7 @@ impl<A: Application> World<A> {
         let (id, is_crowded) = (self.roster.id(node), self.scenario.shape.is_crowded());
         let host = &mut self.hosts[place(node)];
         let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
+        let is_new_second = self.now / SECOND != host.judged_at / SECOND;
         let is_due = self.now / interval != core::mem::replace(&mut host.judged_at, self.now) / interval;
         let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
         if looks_at_all {
@@ -117,6 +118,9 @@ impl<A: Application> World<A> {
         }
         if looks_at_all && self.checkers.knows(id, machine.metadata()) {
             self.marks.observe_metadata(machine.metadata());
+        }
+        if is_new_second && self.is_on_disk {
+            self.checkers.measure_journal(id, machine);
         }
         if is_due || machine.halted().is_some() {
             self.checkers.examine(id, machine);

@@ -4,7 +4,7 @@
 //! node goes on without it.
 
 use rivven_cluster::kv::Command;
-use rivven_cluster::node::{Halt, StateMachineFailure};
+use rivven_cluster::node::{Halt, Node, StateMachineFailure};
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
@@ -140,6 +140,12 @@ impl<A: Application> World<A> {
     /// Makes the calls of a task, for at most `count` entries or queries, and passes the result to the node.
     pub(super) fn execute(&mut self, node: u64, count: u64) {
         if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.execute(count)) {
+            let host = self.host(node);
+            if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
+                && let Some(stored) = machine.stored().filter(|_| machine.has_restored())
+            {
+                host.disk.database.has_restored(stored);
+            }
             self.note_changes(node);
             self.deliver(node, result);
         }

@@ -186,11 +186,16 @@ impl<A: Application> World<A> {
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
-        let read = held.and_then(|held| Ok((held, self.host(node).disk.read_all(&owner(node))?)));
+        let (binary, disk) =
+            ((&self.app, self.installed_release(node)), &mut self.hosts[super::place(node)].disk);
+        let read = held.and_then(|held| {
+            Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+        });
         match read {
-            Ok((held, durable)) => {
+            Ok((rows, held, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
                 self.bring_back(node, &held.durable);
+                self.checkers.adopts_rows(&self.app, rows, &durable);
                 self.checkers.continues_alone(node, &held, &durable);
                 self.start_soon(node);
             }

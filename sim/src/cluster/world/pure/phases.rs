@@ -85,6 +85,7 @@ impl<A: Application> World<A> {
             return;
         }
         self.compare_states();
+        self.measure_logs();
         let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
         let (shape, history) = (&self.scenario.shape, &self.history);
         self.undecided = self.checkers.finish(&self.app, shape, history, is_sampled).is_err();

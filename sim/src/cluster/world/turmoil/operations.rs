@@ -167,10 +167,14 @@ where
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
-        let read = held.and_then(|held| Ok((held, lock(&self.hardware(node).disk).read_all(&owner(node))?)));
+        let read = held.and_then(|held| {
+            let (binary, mut disk) = (self.binary(node), lock(&self.hardware(node).disk));
+            Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+        });
         match read {
-            Ok((held, durable)) => {
+            Ok((rows, held, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
+                lock(&self.shared.site.checkers).adopts_rows(&self.shared.app, rows, &durable);
                 lock(&self.shared.site.checkers).continues_alone(node, &held, &durable);
                 self.return_soon(node);
             }

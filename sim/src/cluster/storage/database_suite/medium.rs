@@ -1,0 +1,102 @@
+//! The places in which the suite keeps a database: a simulated disk, or a real directory.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rivven_cluster::driver::{Folder, SystemFolder};
+use rivven_cluster::rng::Stream;
+use tempfile::TempDir;
+
+use crate::cluster::storage::block_device::{Cut, Device};
+use crate::cluster::storage::folder::SimFolder;
+
+/// A place for one database, which outlives its processes. Use [`Device`] or [`Directory`].
+///
+/// With a medium of your own that does not implement [`cut`](Medium::cut), no crash happens inside a commit.
+pub trait Medium: Default {
+    /// Completes all writes that have returned.
+    fn settle(&self) {}
+
+    /// Ends the process at some point since the last [`settle`](Medium::settle), before it drops its database.
+    fn cut(&self, _cut: Cut, _random: &mut Stream) {}
+
+    /// Returns the medium as a new process finds it.
+    fn attach(&self) -> Self;
+
+    /// Returns the directory in which a copy of the database arrives.
+    #[doc(hidden)]
+    fn folder(&self) -> Option<impl Folder> {
+        None::<SimFolder>
+    }
+
+    /// Returns the path from which [`at`](Medium::at) opens the medium in a child process.
+    #[doc(hidden)]
+    fn real_path(&self) -> Option<&Path> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn at(_path: &Path) -> Option<Self> {
+        None
+    }
+}
+
+impl Medium for Device {
+    fn settle(&self) {
+        Device::settle(self);
+    }
+
+    fn cut(&self, cut: Cut, random: &mut Stream) {
+        Device::cut(self, cut, random);
+    }
+
+    fn attach(&self) -> Device {
+        Device::attach(self)
+    }
+
+    fn folder(&self) -> Option<impl Folder> {
+        Some(self.attach().files())
+    }
+}
+
+/// A temporary directory, for an engine that needs real files.
+///
+/// The suite kills a process inside `commit`. The page cache survives that, so a missing sync goes unnoticed.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    path: PathBuf,
+    /// `None` in a child process.
+    _owner: Option<Arc<TempDir>>,
+}
+
+impl Directory {
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Default for Directory {
+    fn default() -> Directory {
+        let directory = TempDir::new().expect("a temporary directory can be created");
+        Directory { path: directory.path().to_owned(), _owner: Some(Arc::new(directory)) }
+    }
+}
+
+impl Medium for Directory {
+    fn attach(&self) -> Directory {
+        self.clone()
+    }
+
+    fn folder(&self) -> Option<impl Folder> {
+        Some(SystemFolder::of_others(&self.path))
+    }
+
+    fn real_path(&self) -> Option<&Path> {
+        Some(&self.path)
+    }
+
+    fn at(path: &Path) -> Option<Directory> {
+        Some(Directory { path: path.to_owned(), _owner: None })
+    }
+}

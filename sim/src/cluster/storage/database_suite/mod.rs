@@ -1,0 +1,413 @@
+//! The tests that every [`Database`] must pass. [`database_suite!`](crate::database_suite) runs them all.
+//!
+//! Each test compares a database with a twin that gets the same commands on a disk without faults.
+
+mod child;
+mod medium;
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{Context, CopyMethod, Database, DatabaseResult, ReceivedFile, View};
+
+use self::child::Order;
+pub use self::medium::{Directory, Medium};
+use super::block_device::Cut;
+
+/// Number of transactions in a test.
+const TRANSACTIONS: u64 = 12;
+/// Number of child processes that a test kills inside `commit`, and the most that it starts for that.
+const KILLS: usize = 40;
+const CHILDREN_MAX: usize = 2000;
+/// Length of a read of the file of a view, in bytes.
+const READ_BYTES: usize = 64 * 1024;
+const SOUND: &str = "the disk has no fault";
+
+/// A [`Database`] under test, and its workload.
+pub trait DatabaseRig {
+    /// The database.
+    type Database: Database;
+    /// A [`Device`](super::block_device::Device) if the engine can run on it or on its files, which tests power loss. Otherwise
+    /// a [`Directory`], for which the suite kills a child process.
+    type Medium: Medium;
+
+    /// Opens the database, or creates it.
+    ///
+    /// # Errors
+    ///
+    /// The error of the database, which fails the test.
+    fn open(medium: Self::Medium) -> DatabaseResult<Self::Database>;
+
+    /// Draws a command. Most commands should change a row.
+    fn command(choices: &mut Stream) -> Bytes;
+}
+
+type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The rows of a view, and the records of its journal.
+type Contents = (Rows, Vec<u64>);
+
+/// A view, and the version of its rows.
+struct Versioned(Box<dyn View>, u16);
+
+fn latest_version(database: &impl Database) -> u16 {
+    *database.rules().versions().end()
+}
+
+fn view_of(database: &impl Database) -> Versioned {
+    Versioned(database.view().expect(SOUND), latest_version(database))
+}
+
+fn rows_after(Versioned(view, version): &Versioned, after: Option<&[u8]>, limit: usize) -> Rows {
+    let mut rows = Rows::new();
+    let mut add = |key: &[u8], value: &[u8]| {
+        assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
+        rows.push((key.to_vec(), value.to_vec()));
+        rows.len() < limit
+    };
+    view.rows_as(*version, after, &mut add).expect(SOUND);
+    rows
+}
+
+/// Reads a view. Each record holds its own number.
+fn contents(view: &Versioned) -> Contents {
+    let first_from = |from: u64| {
+        let (number, record) = view.0.journal(from).expect(SOUND)?;
+        assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
+        assert!(number >= from, "`journal({from})` must not return record {number}");
+        Some(number)
+    };
+    (
+        rows_after(view, None, usize::MAX),
+        core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
+    )
+}
+
+fn committed(database: &impl Database) -> Contents {
+    contents(&view_of(database))
+}
+
+fn context_at(database: &impl Database, index: u64) -> Context {
+    let mut context = Context::new(LogIndex::new(index), FEATURE_LEVEL);
+    context.version = latest_version(database);
+    context.time = Duration::from_secs(index);
+    context
+}
+
+/// Creates a database as a node does, and raises it to its latest version.
+fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
+    let mut database = R::open(medium.attach()).expect(SOUND);
+    let new = contents(&Versioned(database.view().expect(SOUND), 1));
+    assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
+    database.initialize().expect(SOUND);
+    if latest_version(&database) > 1 {
+        database.raised(&context_at(&database, 1)).expect(SOUND);
+    }
+    sync(&mut database);
+    database
+}
+
+fn sync(database: &mut impl Database) {
+    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(SOUND);
+}
+
+/// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
+fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
+    let mut choices = Seed::new(seed).stream("commands", number);
+    let apply = |place| {
+        let mut context = context_at(database, number * 10 + place);
+        context.session = Some(LogIndex::new(number));
+        database.apply(&context, &R::command(&mut choices)).expect(SOUND)
+    };
+    let answers = (0..number % 5).map(apply).collect();
+    let context = context_at(database, number * 10 + 9);
+    if database.next_deadline().expect(SOUND).is_some_and(|deadline| deadline <= context.time) {
+        database.deadline_reached(&context).expect(SOUND);
+    }
+    if number.is_multiple_of(4) {
+        database.session_ended(&context, LogIndex::new(number - 2)).expect(SOUND);
+    }
+    answers
+}
+
+/// Commits transaction `number` with a new record, and deletes an old one. The numbers differ in several bytes.
+fn commit(database: &mut impl Database, number: u64, sync: bool) {
+    let (new, old) = (number * 255, number.saturating_sub(3) * 255);
+    database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync).expect(SOUND);
+    if sync {
+        database.sync_commits().expect(SOUND);
+    }
+}
+
+/// Returns what a database holds after each of its first transactions, beginning with none.
+fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Contents> {
+    let medium = R::Medium::default();
+    let mut twin = create::<R>(&medium);
+    let mut all = vec![committed(&twin)];
+    for number in 1..=transactions {
+        apply::<R>(&mut twin, seed, number);
+        commit(&mut twin, number, false);
+        let (rows, records) = committed(&twin);
+        let expected: Vec<u64> = (number.saturating_sub(2).max(1)..=number).map(|kept| kept * 255).collect();
+        assert_eq!(records, expected, "`commit` must apply all changes of the journal");
+        all.push((rows, records));
+    }
+    all
+}
+
+/// Checks that a view shows exactly the commits before it, and that commands are deterministic.
+///
+/// # Panics
+///
+/// Panics if the database violates this.
+pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
+    let medium = R::Medium::default();
+    let (mut database, history) = (create::<R>(&medium), history::<R>(seed, TRANSACTIONS));
+    let mut views = Vec::new();
+    for (number, before) in (1..=TRANSACTIONS).zip(&history) {
+        apply::<R>(&mut database, seed, number);
+        views.push(view_of(&database));
+        assert_eq!(
+            committed(&database),
+            *before,
+            "a view must show the last commit, and not the open transaction"
+        );
+        commit(&mut database, number, number % 3 == 0);
+    }
+    for (view, expected) in views.iter().zip(&history) {
+        assert_eq!(contents(view), *expected, "later commits must not change a view");
+    }
+}
+
+/// Checks that a crash leaves the rows and the journal of one commit, which is not older than the last sync.
+///
+/// On a [`Directory`], this starts the running program again as a child process, with the same test or the same arguments. That
+/// must reach the same call.
+///
+/// # Panics
+///
+/// Panics if the database violates this.
+pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
+    let test = format!("{} {seed}", core::any::type_name::<R>());
+    match Order::received() {
+        Some(order) if order.test == test => commit_until_killed::<R>(order, seed),
+        Some(_) => {}
+        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test, seed),
+        None => cut_inside_commits::<R>(seed),
+    }
+}
+
+fn is_synced_in_child(number: u64) -> bool {
+    number.is_multiple_of(5)
+}
+
+fn commit_until_killed<R: DatabaseRig>(mut order: Order, seed: u64) {
+    let mut database = create::<R>(&R::Medium::at(&order.path).expect("it has a path"));
+    for number in 1.. {
+        apply::<R>(&mut database, seed, number);
+        order.commit(number, || commit(&mut database, number, is_synced_in_child(number)));
+    }
+}
+
+fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
+    let (history, mut random) = (history::<R>(seed, TRANSACTIONS), Seed::new(seed).stream("kills", 0));
+    let hits_commit = |_: &usize| {
+        let (medium, last) = (R::Medium::default(), random.between(2, TRANSACTIONS + 1));
+        let is_inside =
+            child::kill_in_commit(test, medium.real_path().expect("it has a path"), last, &mut random);
+        let synced = (0..last).rfind(|number| is_synced_in_child(*number));
+        check_after_crash::<R>(&medium, &history, synced.unwrap_or_default(), Cut::Killed);
+        is_inside
+    };
+    let kills = (0..CHILDREN_MAX).filter(hits_commit).take(KILLS).count();
+    assert_eq!(kills, KILLS, "too few kills have hit a commit; does it write to the directory?");
+}
+
+fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
+    let (history, mut random) = (history::<R>(seed, TRANSACTIONS), Seed::new(seed).stream("crashes", 0));
+    let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
+    for (last, cut) in (1..=TRANSACTIONS).flat_map(|last| cuts.map(|cut| (last, cut))) {
+        let medium = R::Medium::default();
+        let (mut database, mut synced) = (create::<R>(&medium), 0);
+        for number in 1..=last {
+            medium.settle();
+            let sync = random.chance(1, 2);
+            apply::<R>(&mut database, seed, number);
+            commit(&mut database, number, sync);
+            synced = if sync && number < last { number } else { synced };
+        }
+        apply::<R>(&mut database, seed, last + 1);
+        medium.cut(cut, &mut random);
+        drop(database);
+        check_after_crash::<R>(&medium, &history, synced, cut);
+    }
+}
+
+fn check_after_crash<R: DatabaseRig>(medium: &R::Medium, history: &[Contents], synced: u64, cut: Cut) {
+    let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
+    let number = found.1.last().map_or(0, |record| record / 255);
+    assert!(number >= synced, "commit {synced} was synced, but a crash ({cut:?}) has left commit {number}");
+    assert_eq!(
+        Some(&found),
+        usize::try_from(number).ok().and_then(|number| history.get(number)),
+        "after a crash ({cut:?}), the journal is that of commit {number}, but the rows are not; write both in one transaction"
+    );
+}
+
+/// Checks that a copy, made over another state, behaves like the original.
+///
+/// # Panics
+///
+/// Panics if the database violates this.
+pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
+    let media = [(); 2].map(|()| R::Medium::default());
+    let (mut original, mut copy) = (filled::<R>(&media[0], seed), filled::<R>(&media[1], !seed));
+    let view = view_of(&original);
+    replacements_are_atomic::<R>(&view, seed);
+    if copy.copy_method() == CopyMethod::File {
+        install(&mut copy, &media[1], &[]);
+        assert_eq!(
+            contents(&Versioned(copy.view().expect(SOUND), 1)),
+            Contents::default(),
+            "an empty file is a new database"
+        );
+        let expected = contents(&view);
+        apply::<R>(&mut original, seed, TRANSACTIONS + 1);
+        commit(&mut original, TRANSACTIONS + 1, true);
+        install(&mut copy, &media[1], &file_of(&view));
+        assert_eq!(committed(&copy), expected, "the file must have the rows and the journal of its view");
+        apply::<R>(&mut copy, seed, TRANSACTIONS + 1);
+        commit(&mut copy, TRANSACTIONS + 1, false);
+    } else {
+        copy = copy_rows::<R>(&view, copy, &media[1]);
+    }
+    for number in TRANSACTIONS + 2..=2 * TRANSACTIONS {
+        assert_eq!(committed(&copy).0, committed(&original).0, "a copy must have the rows of the original");
+        let [ours, theirs] = [&mut copy, &mut original].map(|database| {
+            let answers = apply::<R>(database, seed, number);
+            commit(database, number, false);
+            answers
+        });
+        assert_eq!(
+            ours, theirs,
+            "a copy must answer like the original; does `rows` leave out a part of the state?"
+        );
+    }
+}
+
+fn filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
+    let mut database = create::<R>(medium);
+    for number in 1..=TRANSACTIONS {
+        apply::<R>(&mut database, seed, number);
+        commit(&mut database, number, number == TRANSACTIONS);
+    }
+    database
+}
+
+/// Copies a view row by row, across restarts.
+fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R::Medium) -> R::Database {
+    let version = view.1;
+    copy.clear_as(version).expect(SOUND);
+    copy.commit(&[], false).expect(SOUND);
+    assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
+    let mut copied = Rows::new();
+    let all = contents(view).0;
+    assert!(all.len() > 1, "the commands must create several rows");
+    while copied.len() < all.len() {
+        let next = rows_after(view, copied.last().map(|(key, _)| &key[..]), 2);
+        assert!(
+            !next.is_empty() && all[copied.len()..].starts_with(&next),
+            "`rows` must continue after the given key"
+        );
+        for (key, value) in next.iter() {
+            copy.insert_as(version, key, value).expect(SOUND);
+        }
+        sync(&mut copy);
+        drop(copy);
+        copy = R::open(medium.attach()).expect(SOUND);
+        copied.extend(next);
+    }
+    copy
+}
+
+fn file_of(Versioned(view, _): &Versioned) -> Vec<u8> {
+    let mut file = vec![0; to_usize(view.file_length().expect(SOUND))];
+    for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
+        view.read_file(offset, buffer).expect(SOUND);
+    }
+    file
+}
+
+fn install(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
+    const NAME: &str = "state.copy";
+    let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");
+    let mut file = folder.create(NAME).expect(SOUND);
+    file.write(0, bytes).and_then(|()| file.sync()).and_then(|()| folder.sync()).expect(SOUND);
+    medium.settle();
+    let rename = |to: &str| folder.rename(NAME, to).and_then(|()| folder.sync());
+    database.install_file(&ReceivedFile::new(NAME, &rename)).expect(SOUND);
+}
+
+/// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
+fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
+    let mut random = Seed::new(seed).stream("replacements", 0);
+    for cut in [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered].repeat(2) {
+        let medium = R::Medium::default();
+        let mut database = filled::<R>(&medium, !seed);
+        let old = committed(&database);
+        medium.settle();
+        if database.copy_method() == CopyMethod::File {
+            install(&mut database, &medium, &file_of(view));
+        } else {
+            database.clear_as(view.1).expect(SOUND);
+            sync(&mut database);
+        }
+        let new = committed(&database);
+        medium.cut(cut, &mut random);
+        drop(database);
+        let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
+        assert!(
+            found == old || found == new,
+            "a crash ({cut:?}) has left a part of a database that was being replaced"
+        );
+    }
+}
+
+/// Generates a module that runs the [database suite](crate::cluster::storage::database_suite) on a
+/// [`DatabaseRig`](crate::cluster::storage::database_suite::DatabaseRig).
+#[macro_export]
+macro_rules! database_suite {
+    ($name:ident, $rig:ty) => {
+        #[cfg(test)]
+        mod $name {
+            use super::*;
+            use $crate::storage::database_suite as suite;
+
+            #[test]
+            fn view_shows_exactly_the_commits_before_it() {
+                for seed in 1..=5 {
+                    suite::views_are_isolated::<$rig>(seed);
+                }
+            }
+
+            #[test]
+            fn commit_is_atomic_and_synced_commit_survives_a_power_loss() {
+                for seed in 1..=3 {
+                    suite::commits_are_atomic::<$rig>(seed);
+                }
+            }
+
+            #[test]
+            fn copy_of_the_rows_behaves_like_the_original() {
+                for seed in 1..=5 {
+                    suite::copies_are_complete::<$rig>(seed);
+                }
+            }
+        }
+    };
+}

@@ -1,0 +1,63 @@
+//! Checks, from the side of an engine, that no view stays open for longer than the manual allows.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::primitives::{lock, to_u64};
+use rivven_cluster::state_machine::{DatabaseResult, JournalChange};
+
+/// The open views of a database.
+pub(super) struct Retention {
+    allowance: u64,
+    /// Bytes of all records with calls.
+    written: u64,
+    views: Mutex<Vec<Weak<ViewAge>>>,
+}
+
+/// What had been written when a view was opened, and what was read from it.
+#[derive(Default)]
+pub(super) struct ViewAge {
+    opened_at: u64,
+    read: AtomicU64,
+}
+
+impl ViewAge {
+    pub(super) fn note_read(&self, bytes: usize) {
+        self.read.fetch_add(to_u64(bytes), Ordering::Relaxed);
+    }
+}
+
+impl Retention {
+    pub(super) fn new(journal_bytes: u64) -> Retention {
+        let allowance = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
+        Retention { allowance, written: 0, views: Mutex::default() }
+    }
+
+    pub(super) fn open_view(&self) -> Arc<ViewAge> {
+        let age = Arc::new(ViewAge { opened_at: self.written, read: 0.into() });
+        lock(&self.views).push(Arc::downgrade(&age));
+        age
+    }
+
+    /// Counts a commit. Fails if it adds calls while a view has used up its allowance.
+    pub(super) fn commit(&mut self, journal: &[JournalChange]) -> DatabaseResult<()> {
+        let mut views = lock(&self.views);
+        views.retain(|view| view.strong_count() > 0);
+        let calls = journal.iter().filter(|(number, _)| (1..i64::MAX.unsigned_abs()).contains(number));
+        for record in calls.filter_map(|(_, record)| record.as_ref()) {
+            for view in views.iter().filter_map(Weak::upgrade) {
+                let (retained, limit) =
+                    (self.written - view.opened_at, self.allowance + view.read.load(Ordering::Relaxed));
+                if retained > limit {
+                    return Err(format!(
+                        "a view retains {retained} bytes of calls, but may retain only {limit}"
+                    )
+                    .into());
+                }
+            }
+            self.written += to_u64(record.len());
+        }
+        Ok(())
+    }
+}

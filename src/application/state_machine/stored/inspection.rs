@@ -1,0 +1,79 @@
+//! What the simulator reads from a database to judge it, and how it makes one diverge.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Stored;
+use super::engine::Engine;
+use super::journal::{Phase, Record, length_of, unseal};
+use crate::application::state_machine::Context;
+use crate::base::id::LogIndex;
+
+impl Stored {
+    /// Returns the number of calls in the database, the index of the last one, and the rows. Returns `None` if the rows are
+    /// incomplete, or the database has failed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contents(&self) -> Option<(u64, LogIndex, BTreeMap<Bytes, Bytes>)> {
+        let contents = |engine: &mut Engine| {
+            if engine.stamp.phase != Phase::Whole {
+                return Ok(None);
+            }
+            let mut rows = BTreeMap::new();
+            engine.committed()?.rows_as(engine.head_version(), None, &mut |key, value| {
+                rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                true
+            })?;
+            Ok(Some((engine.stamp.head.calls, engine.stamp.head.index, rows)))
+        };
+        self.handle.read(contents).ok()?
+    }
+
+    /// Returns whether the node has a whole state of its cluster, and a directory with room for a copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_keep_state(&self) -> bool {
+        let engine = self.handle.lock();
+        let has_room = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.stamp.size);
+        has_room && engine.is_trusted && engine.stamp.phase == Phase::Whole && engine.stamp.head.calls > 0
+    }
+
+    /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn follows_log(&self, last: LogIndex) -> bool {
+        self.handle.read(|engine| engine.gap(last)) == Ok(None)
+    }
+
+    /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn excess_journal_bytes(&self) -> Option<u64> {
+        let mut engine = self.handle.lock();
+        if engine.stamp.journal_bytes <= engine.journal_bytes {
+            return Some(0);
+        }
+        let (view, mut from, mut bytes) = (engine.committed().ok()?, 1, 0);
+        while let Some((number, record)) =
+            view.journal(from).ok()?.filter(|(number, _)| *number < engine.stamp.head.calls)
+            && unseal::<Record>(&record)?.after.index <= engine.checkpoint
+        {
+            bytes += length_of(&record);
+            from = number + 1;
+        }
+        Some(bytes.saturating_sub(engine.journal_bytes))
+    }
+
+    /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.
+    #[doc(hidden)]
+    pub fn tamper(&self, context: &Context, command: &[u8]) -> bool {
+        let tamper = |engine: &mut Engine| {
+            engine.database()?.apply(context, command)?;
+            engine.commit(false)?;
+            engine.write(Vec::new(), false)
+        };
+        let is_current = self.handle.lock().is_current();
+        is_current && self.handle.with(tamper).is_ok()
+    }
+}

@@ -1,0 +1,215 @@
+//! The readers of a database, and the bound on what they retain.
+//!
+//! An engine cannot reuse the pages that an open view still sees, and a receiver needs the journal after its copy. So each
+//! reader costs its source as much as is written meanwhile. A fixed limit would keep a large state from ever being copied.
+//! Instead, a reader has an *allowance*, and earns one more byte for each byte that it reads, up to the size of the state. A
+//! reader that is faster than the writers is never dropped, and a stuck one is dropped early.
+
+use core::ops::Deref;
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::database::{DatabaseResult, Deadline, View};
+use super::journal::{Revision, length_of};
+use crate::base::id::NodeId;
+use crate::base::primitives::{lock, to_u64};
+use crate::base::time::Instant;
+
+const DROPPED: &str =
+    "too much was written while it was being read; read faster, write less, or free disk space";
+
+/// The purpose for which a node reads its [`Database`](super::Database).
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum DatabaseReader {
+    /// A query of a client.
+    #[error("a query")]
+    Query,
+    /// The comparison of the replicas.
+    #[error("the comparison of replicas")]
+    Audit,
+    /// A backup.
+    #[error("a backup")]
+    Backup,
+    /// A transfer to this node.
+    #[error("the transfer to node {0}")]
+    Transfer(NodeId),
+}
+
+/// A view that its engine counts until it is closed.
+pub(super) struct OpenView {
+    pub(super) view: Box<dyn View>,
+    /// Dropped after the view.
+    pub(super) _count: Arc<()>,
+}
+
+impl Deref for OpenView {
+    type Target = dyn View;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.view
+    }
+}
+
+/// An amount of writing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Written {
+    /// Bytes of journal records.
+    pub(super) bytes: u64,
+    /// Estimated [disk space](super::space::disk_cost).
+    pub(super) cost: u64,
+}
+
+/// The view of one reader, which the engine can take away.
+pub(super) struct Reader {
+    pub(super) revision: Revision,
+    /// Version of the state machine at that revision.
+    pub(super) version: u16,
+    pub(super) deadline: Deadline,
+    view: Mutex<Option<Arc<OpenView>>>,
+    /// Bytes that it has read, and the most that count.
+    read: AtomicU64,
+    state_bytes: AtomicU64,
+}
+
+impl Reader {
+    pub(super) fn new(view: Arc<OpenView>, revision: Revision, version: u16, state_bytes: u64) -> Reader {
+        Reader {
+            revision,
+            version,
+            deadline: Deadline::default(),
+            view: Mutex::new(Some(view)),
+            read: AtomicU64::new(0),
+            state_bytes: state_bytes.into(),
+        }
+    }
+
+    /// Returns the view for one read, unless the reader was dropped.
+    pub(super) fn view(&self) -> DatabaseResult<Arc<OpenView>> {
+        Ok(lock(&self.view).clone().ok_or(DROPPED)?)
+    }
+
+    pub(super) fn is_dropped(&self) -> bool {
+        lock(&self.view).is_none()
+    }
+
+    /// Visits rows as [`View::rows`] does, and fails as soon as the reader is dropped.
+    pub(super) fn rows(
+        &self,
+        after: Option<&[u8]>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> DatabaseResult<()> {
+        self.view()?.rows_as(self.version, after, &mut |key, value| {
+            self.read.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
+            !self.deadline.has_passed() && visit(key, value)
+        })?;
+        self.view().map(drop)
+    }
+
+    pub(super) fn file_length(&self) -> DatabaseResult<u64> {
+        let length = self.view()?.file_length()?;
+        self.state_bytes.store(length, Ordering::Relaxed);
+        Ok(length)
+    }
+
+    pub(super) fn read_file(&self, offset: u64, length: usize) -> DatabaseResult<Bytes> {
+        let mut buffer = vec![0; length];
+        self.view()?.read_file(offset, &mut buffer)?;
+        self.read.fetch_max(offset + to_u64(length), Ordering::Relaxed);
+        Ok(buffer.into())
+    }
+
+    /// Returns the bytes that it may retain beyond the allowance.
+    pub(super) fn credit(&self) -> u64 {
+        self.read.load(Ordering::Relaxed).min(self.state_bytes.load(Ordering::Relaxed))
+    }
+
+    fn revoke(&self) {
+        drop(lock(&self.view).take());
+        self.deadline.expire();
+    }
+}
+
+struct Registration {
+    purpose: DatabaseReader,
+    reader: Weak<Reader>,
+    /// What had been written when it began.
+    began: Written,
+    /// Time of the first round of maintenance since then.
+    seen_at: Option<Instant>,
+}
+
+/// All readers that have a view.
+#[derive(Default)]
+pub(super) struct Readers {
+    open: Vec<Registration>,
+    /// What this process has written.
+    pub(super) written: Written,
+    /// Number of readers that were dropped, and the last one that is not reported yet.
+    pub(super) dropped: u64,
+    pub(super) unreported: Option<DatabaseReader>,
+}
+
+impl Readers {
+    pub(super) fn register(&mut self, purpose: DatabaseReader, reader: Reader) -> Arc<Reader> {
+        let reader = Arc::new(reader);
+        self.open.retain(|open| open.reader.strong_count() > 0);
+        self.open.push(Registration {
+            purpose,
+            reader: Arc::downgrade(&reader),
+            began: self.written,
+            seen_at: None,
+        });
+        reader
+    }
+
+    /// Drops the readers that retain more than their allowance. Returns whether there were any.
+    pub(super) fn enforce(&mut self, allowance: Written) -> bool {
+        let before = self.dropped;
+        for open in core::mem::take(&mut self.open) {
+            let Some(reader) = open.reader.upgrade() else { continue };
+            let is_within = self.written.bytes - open.began.bytes
+                <= allowance.bytes.saturating_add(reader.credit())
+                && self.written.cost - open.began.cost <= allowance.cost;
+            if is_within {
+                self.open.push(open);
+            } else {
+                reader.revoke();
+                self.note_dropped(open.purpose);
+            }
+        }
+        self.dropped > before
+    }
+
+    pub(super) fn note_dropped(&mut self, purpose: DatabaseReader) {
+        self.dropped += 1;
+        self.unreported = Some(purpose);
+    }
+
+    /// Lets the deadlines of the queries pass that have run for `timeout`.
+    pub(super) fn expire_queries(&mut self, now: Instant, timeout: Duration) {
+        for open in self.open.iter_mut().filter(|open| open.purpose == DatabaseReader::Query) {
+            let age = now.saturating_since(*open.seen_at.get_or_insert(now));
+            if let Some(reader) = open.reader.upgrade().filter(|_| age >= timeout) {
+                reader.deadline.expire();
+            }
+        }
+    }
+
+    /// Takes all views away, because the database is replaced or closed.
+    pub(super) fn revoke_all(&mut self) {
+        for reader in self.open.drain(..).filter_map(|open| open.reader.upgrade()) {
+            reader.revoke();
+        }
+    }
+
+    /// Returns the oldest reader, and the bytes that were written since it began.
+    pub(super) fn oldest(&self) -> Option<(u64, DatabaseReader)> {
+        let oldest = self.open.iter().find(|open| open.reader.strong_count() > 0)?;
+        Some((self.written.bytes - oldest.began.bytes, oldest.purpose))
+    }
+}

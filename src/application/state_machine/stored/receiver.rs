@@ -1,0 +1,274 @@
+//! The receiving side of a [transfer](super::messages).
+//!
+//! Calls go straight into the database, which stays whole. A copy goes into the [spool](super::spool) while there is a state to
+//! keep and room for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
+//! the room does not suffice even so, the transfer pauses.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
+use super::engine::Engine;
+use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
+use super::messages::{FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
+use super::spool::{COPY, Content, Spool, Verification};
+use crate::base::id::NodeId;
+
+/// Lowest feature level at which all nodes understand a request with a [`CopyMethod`].
+const COPY_METHODS: u16 = 6;
+/// Most ticks for which a transfer pauses for lack of room.
+const PAUSE_TICKS_MAX: u32 = 32;
+
+impl Engine {
+    /// Returns the request for the next piece.
+    pub(super) fn request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
+        let mut needs = self.at.calls;
+        let have = match (&self.fetch.spool, &self.stamp.phase) {
+            _ if self.fetch.pauses_for > 0 => ReceiverState::NoRoom,
+            (Some(spool), _) if spool.completed_for.is_some() => {
+                // The source releases its view, and keeps the calls for later.
+                needs = spool.of.calls;
+                ReceiverState::Whole(spool.of)
+            }
+            (Some(spool), _) => match &spool.content {
+                Content::Rows(after) => ReceiverState::Rows(spool.of, after.clone()),
+                Content::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
+            },
+            (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.stamp.head, after.clone()),
+            // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
+            (None, Phase::Whole) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
+                ReceiverState::Whole(self.stamp.head)
+            }
+            (None, Phase::Whole | Phase::Void) => ReceiverState::Nothing,
+        };
+        let method =
+            Some(self.method).filter(|method| *method == CopyMethod::File || feature_level >= COPY_METHODS);
+        Request { have, needs, lowest_version: self.lowest_version, offset: self.fetch.partial.len(), method }
+            .encode()
+    }
+
+    /// Stores a message from the source. Returns whether it has brought the transfer forward.
+    pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
+        let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
+        if checksum != self.fetch.checksum {
+            self.fetch.partial.clear();
+            self.fetch.checksum = checksum;
+        }
+        if offset != self.fetch.partial.len() {
+            return Ok(false);
+        }
+        self.fetch.partial.extend_from_slice(&bytes);
+        if xxh3_64(&self.fetch.partial) != checksum {
+            return Ok(!bytes.is_empty());
+        }
+        let piece = core::mem::take(&mut self.fetch.partial);
+        let length = length_of(&piece);
+        match unseal(&piece) {
+            Some(Piece::Calls { after, calls }) => self.receive_calls(after, calls, length),
+            Some(Piece::Rows(rows)) => self.receive_rows(source, self.snapshot_version, &rows, length),
+            Some(Piece::VersionedRows(version, rows)) => self.receive_rows(source, version, &rows, length),
+            Some(Piece::File(file)) => self.receive_file(Some(source), &file),
+            Some(Piece::Nothing) | None => Ok(false),
+        }
+    }
+
+    /// Makes the calls up to the node's revision. Later ones come through the log.
+    fn receive_calls(&mut self, after: Revision, calls: Vec<Call>, length: u64) -> DatabaseResult<bool> {
+        if (&self.stamp.phase, self.stamp.head) != (&Phase::Whole, after)
+            || !self.has_room(length, self.space.reusable)
+        {
+            return Ok(false);
+        }
+        if !self.is_trusted {
+            // The source has found this revision in its journal.
+            self.write_anchor()?;
+        }
+        for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
+            self.append(call)?;
+        }
+        self.commit(false)?;
+        Ok(self.stamp.head != after)
+    }
+
+    fn receive_rows(
+        &mut self,
+        source: NodeId,
+        version: u16,
+        piece: &RowsPiece,
+        length: u64,
+    ) -> DatabaseResult<bool> {
+        if piece.after.is_none() {
+            self.discard_spool()?;
+            let has_state = self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0;
+            if let Some(directory) =
+                self.space.directory.as_deref().filter(|_| has_state && !self.fetch.is_in_place)
+            {
+                self.fetch.spool =
+                    Some(Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?);
+            }
+        }
+        let Some(spool) = &mut self.fetch.spool else {
+            // The first piece releases the space of the old rows.
+            let fits = piece.after.is_none() || self.has_room(length, self.space.reusable);
+            return Ok(fits && self.store_rows(Some(source), version, piece)?);
+        };
+        if spool.of != piece.of || spool.content != Content::Rows(piece.after.clone()) {
+            return Ok(false);
+        }
+        // The database needs room to grow by the same rows.
+        if !self.space.can_spare(spool.end.offset + length) {
+            self.fetch.is_in_place = true;
+            self.discard_spool()?;
+            return Ok(true);
+        }
+        spool.append_rows(self.space.directory()?, piece)?;
+        spool.completed_for = piece.is_last.then_some(self.at);
+        spool.save(self.space.directory()?)?;
+        Ok(true)
+    }
+
+    /// Writes rows into the database, if they begin a copy or continue the present one.
+    fn store_rows(
+        &mut self,
+        source: Option<NodeId>,
+        version: u16,
+        piece: &RowsPiece,
+    ) -> DatabaseResult<bool> {
+        let has_reached = matches!(&self.stamp.phase, Phase::Copying { after, .. } if *after == piece.after);
+        if piece.after.is_none() {
+            self.begin_copy(piece.of, version, source)?;
+            self.write_anchor()?;
+        } else if self.stamp.head != piece.of || !has_reached {
+            return Ok(false);
+        }
+        let phase = if piece.is_last { Phase::Whole } else { Phase::Copying { after: piece.end(), source } };
+        self.add_rows(&piece.rows, phase)?;
+        Ok(true)
+    }
+
+    /// Adds a piece of the engine's file to the spool, if it begins a copy or continues the present one.
+    pub(super) fn receive_file(&mut self, source: Option<NodeId>, piece: &FilePiece) -> DatabaseResult<bool> {
+        let content = Content::File(piece.file);
+        if piece.offset == 0 {
+            self.discard_spool()?;
+            if self.space.shortfall(piece.file.length, 0).is_some() {
+                let own_length = self.view()?.file_length()?;
+                if !self.has_room(piece.file.length, own_length) || !self.empty_file()? {
+                    return Ok(false);
+                }
+            }
+            let spool =
+                Spool::create(self.space.directory()?, piece.of, piece.version, source, content.clone())?;
+            self.fetch.spool = Some(spool);
+        }
+        if !self.has_room(length_of(&piece.bytes), 0) {
+            return self.discard_spool().map(|()| false);
+        }
+        let continues = |spool: &&mut Spool| spool.content == content && spool.end.offset == piece.offset;
+        let Some(spool) = self.fetch.spool.as_mut().filter(continues) else { return Ok(false) };
+        spool.append(self.space.directory()?, &piece.bytes)?;
+        spool.completed_for = (spool.end.offset >= piece.file.length).then_some(self.at);
+        spool.save(self.space.directory()?)?;
+        Ok(true)
+    }
+
+    /// Checks that `bytes` more fit if `freed` are released. Otherwise pauses the transfer, each time for longer.
+    fn has_room(&mut self, bytes: u64, freed: u64) -> bool {
+        self.space.measure();
+        self.fetch.missing_bytes = self.space.shortfall(bytes, freed);
+        if self.fetch.missing_bytes.is_some() {
+            self.fetch.last_pause = (2 * self.fetch.last_pause).clamp(2, PAUSE_TICKS_MAX);
+            self.fetch.pauses_for = self.fetch.last_pause;
+        }
+        self.fetch.missing_bytes.is_none()
+    }
+
+    /// Returns whether a complete spool waits to replace the database.
+    pub(super) fn is_installing(&self) -> bool {
+        self.fetch.spool.as_ref().is_some_and(|spool| spool.completed_for.is_some())
+    }
+
+    /// Verifies or installs the next piece of a complete spool. Returns `false` if there is none, or if a reader is in the way.
+    pub(super) fn install_piece(&mut self) -> DatabaseResult<bool> {
+        let Some(spool) = self.fetch.spool.as_mut().filter(|spool| spool.completed_for.is_some()) else {
+            return Ok(false);
+        };
+        let directory = self.space.directory()?;
+        let Spool { of, version, source, .. } = *spool;
+        match (spool.verify(directory)?, &spool.content) {
+            (Verification::Unfinished, _) => return Ok(true),
+            (Verification::Damaged, _) => {}
+            (Verification::Intact, Content::File(_)) => {
+                if !self.install_file(of)? {
+                    return Ok(false);
+                }
+                self.version = Some(version);
+                self.write_anchor()?;
+            }
+            (Verification::Intact, Content::Rows(_)) => {
+                // Without room, the spool is deleted, and the rest comes from the source.
+                if let Some(piece) = spool.take_rows(directory)?
+                    && self.space.shortfall(0, self.space.reusable).is_none()
+                    && self.store_rows(source, version, &piece)?
+                    && !piece.is_last
+                {
+                    return Ok(true);
+                }
+                self.commit(true)?;
+            }
+        }
+        self.discard_spool()?;
+        Ok(true)
+    }
+
+    /// Replaces the database by a new one. Returns `false` if a reader is in the way.
+    pub(super) fn empty_file(&mut self) -> DatabaseResult<bool> {
+        self.space.directory()?.create(COPY)?;
+        self.install_file(Revision::default())
+    }
+
+    /// Replaces the database by the spool's file. Returns `false` if a reader is in the way.
+    fn install_file(&mut self, expected: Revision) -> DatabaseResult<bool> {
+        if !self.close_views()? {
+            return Ok(false);
+        }
+        let (directory, database) = (self.space.directory()?, self.database.as_mut().ok_or("it is closed")?);
+        database.install_file(&ReceivedFile::new(COPY, &|to| directory.rename(COPY, to)))?;
+        self.load()?;
+        if (self.stamp.head, &self.stamp.phase) != (expected, &Phase::Whole) {
+            return Err(
+                "`install_file` has not opened the received file; is it in `Stored::directory`?".into()
+            );
+        }
+        Ok(true)
+    }
+
+    /// Continues with the spool of an earlier process, or deletes it.
+    pub(super) fn resume_spool(&mut self) -> DatabaseResult<()> {
+        let Some(directory) = self.space.directory.as_deref().filter(|_| !self.has_resumed) else {
+            return Ok(());
+        };
+        self.has_resumed = true;
+        let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
+        let is_ours = spool.completed_for.is_none_or(|snapshot| snapshot == self.at || self.is_anchored());
+        if is_ours && spool.exists(directory)? {
+            self.fetch.spool = Some(spool);
+            return Ok(());
+        }
+        if spool.completed_for == Some(self.at) && spool.of == self.stamp.head {
+            // The process ended right after it had installed the file.
+            self.version = Some(spool.version);
+            self.write_anchor()?;
+        }
+        self.discard_spool()
+    }
+
+    pub(super) fn discard_spool(&mut self) -> DatabaseResult<()> {
+        self.fetch.spool = None;
+        if let Some(directory) = self.space.directory.as_deref() {
+            Spool::remove(directory)?;
+        }
+        self.space.measure();
+        Ok(())
+    }
+}

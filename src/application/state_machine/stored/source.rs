@@ -1,0 +1,218 @@
+//! The sending side of a [transfer](super::messages). It plans a piece under the engine's lock, and reads it without.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::database::{CopyMethod, DatabaseResult, View};
+use super::engine::{Engine, Receiver, SentCopy};
+use super::journal::{self, Call, Revision, Stamp, length_of, seal};
+use super::messages::{FileId, FilePiece, Fragment, Piece, ReceiverState, Request, Rows, RowsPiece};
+use super::readers::{DatabaseReader, OpenView, Reader};
+use crate::base::id::NodeId;
+use crate::base::primitives::{to_u64, to_usize};
+
+/// A file is read in multiples of this many bytes, so that no page of an engine is split.
+const FILE_UNIT_BYTES: usize = 64 * 1024;
+
+/// What a node adds to a request that it serves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Service {
+    pub(crate) to: NodeId,
+    /// Approximate size of a piece, in bytes.
+    pub(crate) bytes: usize,
+    /// Whether a state that is ahead of this one is replaced.
+    pub(crate) is_latest: bool,
+    /// The ID of the copy, if this request begins one.
+    pub(crate) copy_id: u64,
+}
+
+/// The reading that a request asks for.
+pub(super) enum ReadPlan {
+    Nothing,
+    Calls {
+        view: Arc<OpenView>,
+        stamp: Stamp,
+        after: Revision,
+    },
+    Rows {
+        reader: Arc<Reader>,
+        after: Option<Bytes>,
+    },
+    File {
+        copy: SentCopy,
+        offset: u64,
+    },
+    /// The piece was read for an earlier fragment.
+    Encoded(Fragment),
+}
+
+impl Engine {
+    /// Decides what a node gets, and keeps that for it. There must be no open transaction.
+    pub(super) fn plan(&mut self, service: Service, request: &Request) -> DatabaseResult<ReadPlan> {
+        let earlier = self.receivers.remove(&service.to).unwrap_or_default();
+        if !self.is_usable || request.have == ReceiverState::NoRoom {
+            return Ok(ReadPlan::Nothing);
+        }
+        let mut receiver = Receiver { idle: 0, is_waiting: true, ..earlier };
+        receiver.encoded.take_if(|(have, _)| *have != request.have || request.offset == 0);
+        let plan = match &receiver.encoded {
+            Some((_, piece)) => ReadPlan::Encoded(piece.clone()),
+            None => self.plan_next(&mut receiver, service, request)?,
+        };
+        if !matches!(plan, ReadPlan::Nothing) {
+            self.receivers.insert(service.to, receiver);
+        }
+        Ok(plan)
+    }
+
+    fn plan_next(
+        &mut self,
+        receiver: &mut Receiver,
+        service: Service,
+        request: &Request,
+    ) -> DatabaseResult<ReadPlan> {
+        let head = self.stamp.head;
+        if let ReceiverState::Whole(after) = request.have {
+            if let Some(finished) = receiver.copy.take_if(|copy| copy.reader.revision == after) {
+                receiver.credit = finished.reader.credit();
+            }
+            let view = self.committed()?;
+            let is_supported =
+                |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
+            if journal::calls_after(&**view, &self.stamp, after)?.is_some_and(is_supported) {
+                receiver.calls = after.calls;
+                receiver.copy = None;
+                receiver.is_waiting = after.calls < request.needs;
+                return Ok(ReadPlan::Calls { view, stamp: self.stamp.clone(), after });
+            }
+            if after.calls > head.calls && !service.is_latest {
+                return Ok(ReadPlan::Nothing);
+            }
+        }
+        // Equal revisions have equal rows, so this node can continue a copy that another one has begun.
+        let continues_head = matches!(request.have, ReceiverState::Rows(of, _) if of == head);
+        let copy = match receiver.copy.take().filter(|copy| !continues_head || copy.reader.revision == head) {
+            Some(copy) => copy,
+            None if self.rests_for > 0 || (head.calls < request.needs && !continues_head) => {
+                return Ok(ReadPlan::Nothing);
+            }
+            None => {
+                SentCopy { id: service.copy_id, reader: self.reader(DatabaseReader::Transfer(service.to))? }
+            }
+        };
+        receiver.calls = copy.reader.revision.calls;
+        receiver.copy = Some(copy.clone());
+        let sends_file = self.method == CopyMethod::File && request.method == Some(CopyMethod::File);
+        Ok(match request.have.clone() {
+            ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
+            _ if sends_file => ReadPlan::File { copy, offset: 0 },
+            ReceiverState::Rows(of, after) if of == copy.reader.revision => {
+                ReadPlan::Rows { reader: copy.reader, after }
+            }
+            ReceiverState::Nothing
+            | ReceiverState::Whole(_)
+            | ReceiverState::Rows(..)
+            | ReceiverState::File { .. }
+            | ReceiverState::NoRoom => ReadPlan::Rows { reader: copy.reader, after: None },
+        })
+    }
+}
+
+impl ReadPlan {
+    /// Returns the most bytes that one message carries, for pieces of about `bytes` bytes.
+    pub(super) fn message_bytes(&self, bytes: usize) -> usize {
+        2 * if matches!(self, ReadPlan::File { .. }) {
+            bytes.next_multiple_of(FILE_UNIT_BYTES)
+        } else {
+            bytes
+        }
+    }
+
+    /// Reads a piece of about `bytes` bytes, and returns it as one fragment.
+    pub(super) fn read(self, request: &Request, bytes: usize) -> DatabaseResult<Fragment> {
+        let piece = match self {
+            ReadPlan::Encoded(piece) => return Ok(piece),
+            ReadPlan::Nothing => Piece::Nothing,
+            ReadPlan::Calls { view, stamp, after } => {
+                Piece::Calls { after, calls: read_calls(&**view, &stamp, after, request.needs, bytes)? }
+            }
+            ReadPlan::Rows { reader, after } => match read_rows(&reader, after, bytes) {
+                _ if reader.is_dropped() => Piece::Nothing,
+                rows if request.method.is_some() => Piece::VersionedRows(reader.version, rows?),
+                rows => Piece::Rows(rows?),
+            },
+            ReadPlan::File { copy, offset } => match read_file(&copy.reader, copy.id, offset, bytes) {
+                _ if copy.reader.is_dropped() => Piece::Nothing,
+                file => Piece::File(file?),
+            },
+        };
+        let bytes = Bytes::from(seal(&piece));
+        Ok(Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes })
+    }
+}
+
+/// Reads about `bytes` bytes of the calls between two revisions, without their answers.
+fn read_calls(
+    view: &dyn View,
+    stamp: &Stamp,
+    mut reached: Revision,
+    until: u64,
+    bytes: usize,
+) -> DatabaseResult<Vec<Call>> {
+    let (mut calls, mut length) = (Vec::new(), 0);
+    while let Some(next) = journal::calls_after(view, stamp, reached)?.filter(|next| !next.is_empty()) {
+        for mut call in next {
+            if reached.calls >= until || length >= bytes {
+                return Ok(calls);
+            }
+            call.answer = Bytes::new();
+            reached = reached.after(&call);
+            length += call.length();
+            calls.push(call);
+        }
+    }
+    Ok(calls)
+}
+
+/// Reads about `bytes` bytes of rows after a key.
+pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> DatabaseResult<RowsPiece> {
+    let (mut rows, mut length, mut is_last) = (Rows::new(), 0, true);
+    reader.rows(after.as_deref(), |key, value| {
+        is_last = length < bytes;
+        if is_last {
+            length += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
+            rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        }
+        is_last
+    })?;
+    Ok(RowsPiece { of: reader.revision, after, rows, is_last })
+}
+
+/// Reads about `bytes` bytes of the engine's file.
+pub(super) fn read_file(reader: &Reader, id: u64, offset: u64, bytes: usize) -> DatabaseResult<FilePiece> {
+    let piece_bytes = to_u64(bytes.next_multiple_of(FILE_UNIT_BYTES));
+    let file = FileId { id, length: reader.file_length()?, piece_bytes };
+    let rest = file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
+    let bytes = reader.read_file(offset, to_usize(rest.min(piece_bytes)))?;
+    Ok(FilePiece { of: reader.revision, version: reader.version, file, offset, bytes })
+}
+
+/// The hash of all rows, and their size in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RowDigest {
+    pub(crate) hash: u64,
+    pub(crate) bytes: u64,
+}
+
+pub(super) fn hash_rows(reader: &Reader) -> DatabaseResult<RowDigest> {
+    let mut digest = RowDigest::default();
+    reader.rows(None, |key, value| {
+        digest.hash =
+            xxh3_64([digest.hash, xxh3_64(key), xxh3_64(value)].map(u64::to_le_bytes).as_flattened());
+        digest.bytes += length_of(key) + length_of(value);
+        true
+    })?;
+    Ok(digest)
+}

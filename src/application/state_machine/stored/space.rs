@@ -1,0 +1,139 @@
+//! The free space on the disk of a database, and what a node gives up as it shrinks.
+//!
+//! A committed command must be applied, so a node has to stop growth *before* the disk is full. In units of the reserve:
+//!
+//! | Free space below | The node |
+//! |---|---|
+//! | 3 | keeps only the part of the journal that a restart or a transfer needs |
+//! | 2 | drops readers early, and stores no copy beside its database |
+//! | 1 | reports that the disk is full, so that the leader rejects commands that grow the state |
+//! | 1/2 | deletes its ballast, a file of that size |
+//! | 1/4 | pauses a transfer to itself |
+//!
+//! The ballast is for what no leader can prevent, such as another user of the disk. It lets a restart apply the commands that
+//! precede the first deletion.
+
+use std::io;
+
+use super::directory::Directory;
+use crate::base::primitives::{to_u64, to_usize};
+
+/// Default reserve, in bytes.
+const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
+/// Name of the ballast, and the bytes by which it grows in one round.
+const BALLAST: &str = "state.reserve";
+const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// Free space below which there is a ballast, in reserves.
+const BALLAST_BELOW: u64 = 256;
+
+/// Returns the disk space that a command of this length is assumed to take: in the log, the journal, the rows and the
+/// engine's write-ahead log, and for the pages that it rewrites.
+pub(crate) fn disk_cost(length: usize) -> u64 {
+    4 * to_u64(length) + 16 * 1024
+}
+
+/// The directory of a database, and its free space when that was last measured.
+pub(super) struct Space {
+    pub(super) directory: Option<Box<dyn Directory>>,
+    /// Whether the application has named the directory. Otherwise it is the node's data directory.
+    pub(super) is_named: bool,
+    pub(super) reserve: u64,
+    free: Option<u64>,
+    /// Unused bytes inside the database's files. They are measured only while space is short.
+    pub(super) reusable: u64,
+    is_full: bool,
+}
+
+impl Space {
+    pub(super) fn new() -> Space {
+        Space {
+            directory: None,
+            is_named: false,
+            reserve: RESERVE_BYTES,
+            free: None,
+            reusable: 0,
+            is_full: false,
+        }
+    }
+
+    pub(super) fn directory(&self) -> io::Result<&dyn Directory> {
+        self.directory.as_deref().ok_or_else(|| io::Error::other("it needs `Stored::directory`"))
+    }
+
+    pub(super) fn measure(&mut self) {
+        self.free = self.directory.as_ref().and_then(|directory| directory.free_bytes());
+    }
+
+    pub(super) fn free(&self) -> Option<u64> {
+        self.free
+    }
+
+    /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
+    fn room(&self) -> Option<u64> {
+        self.free.map(|free| if free < self.reserve / 4 { free } else { free.saturating_add(self.reusable) })
+    }
+
+    /// Returns whether the journal must shrink.
+    pub(super) fn is_tight(&self) -> bool {
+        self.room().is_some_and(|room| room / 3 < self.reserve)
+    }
+
+    /// Returns whether readers may retain only a little, once the database has taken `more` bytes.
+    pub(super) fn is_short(&self, more: u64) -> bool {
+        self.room().is_some_and(|room| room.saturating_sub(more) / 2 < self.reserve)
+    }
+
+    /// Returns whether the node's own files may take `bytes` more.
+    pub(super) fn can_spare(&self, bytes: u64) -> bool {
+        self.free.is_none_or(|free| free.saturating_sub(bytes) / 2 >= self.reserve)
+    }
+
+    /// Returns how many bytes a transfer lacks to store `bytes` more, if `freed` are released first.
+    pub(super) fn shortfall(&self, bytes: u64, freed: u64) -> Option<u64> {
+        let needed = bytes.saturating_add(self.reserve / 4);
+        needed.checked_sub(self.free?.saturating_add(freed)).filter(|missing| *missing > 0)
+    }
+
+    /// Decides whether the disk is full. Leaving that state takes a little more room, so that it does not flap.
+    pub(super) fn review(&mut self) -> bool {
+        self.is_full =
+            self.free.is_some() && self.headroom() <= if self.is_full { self.reserve / 8 } else { 0 };
+        self.is_full
+    }
+
+    /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
+    pub(super) fn window(&self, unsynced: u64) -> Option<u64> {
+        self.free.map(|_| (self.headroom().saturating_sub(unsynced) / 2).max(self.reserve / 16).max(1))
+    }
+
+    fn headroom(&self) -> u64 {
+        self.room().unwrap_or_default().saturating_sub(self.reserve)
+    }
+
+    /// Deletes the ballast if the space is needed. Returns whether it is.
+    pub(super) fn release_ballast(&mut self) -> bool {
+        self.measure();
+        let is_needed = self.free.is_some_and(|free| free < self.reserve / 2);
+        if is_needed {
+            // A node works without the ballast, and the database notices a failing disk by itself.
+            let _ = self.directory().and_then(|directory| directory.remove(BALLAST));
+            self.measure();
+        }
+        is_needed
+    }
+
+    /// Writes the next part of the ballast, if the disk may fill but still has room.
+    pub(super) fn grow_ballast(&self) -> io::Result<()> {
+        if self.free.is_none_or(|free| free / BALLAST_BELOW > self.reserve)
+            || !self.can_spare(self.reserve / 2)
+        {
+            return Ok(());
+        }
+        let directory = self.directory()?;
+        let Some(length) = directory.length(BALLAST)? else { return directory.create(BALLAST) };
+        match (self.reserve / 2).saturating_sub(length).min(BALLAST_STEP_BYTES) {
+            0 => Ok(()),
+            step => directory.write(BALLAST, length, &vec![0; to_usize(step)]),
+        }
+    }
+}

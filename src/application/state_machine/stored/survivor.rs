@@ -1,0 +1,97 @@
+//! Lets a cluster continue from a whole database that its survivor's log does not lead to.
+//!
+//! A node installs its leader's snapshot first, and fetches the state afterwards. Meanwhile its database is whole, but older
+//! than the snapshot, or newer after a copy. The hash chain cannot show that the two belong together, so the node records that
+//! in an [anchor](super::journal::Anchor) before the snapshot becomes durable.
+//!
+//! A forced recovery skips the calls that do not follow from such a database, and takes its revision into the new snapshot.
+
+use super::database::DatabaseResult;
+use super::engine::{Engine, OnMismatch};
+use super::handle::DatabaseHandle;
+use super::journal::{self, Call, Kind, Phase, Revision, StateGap};
+use crate::application::state_machine::{CallError, Context};
+use crate::base::id::LogIndex;
+
+impl Engine {
+    /// Returns whether the rows are a whole state of the history that the node's snapshot belongs to.
+    fn is_fallback(&self) -> bool {
+        self.is_anchored() && self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0
+    }
+
+    /// Returns the last revision before the calls of the entry at `index`.
+    fn revision_before(&mut self, index: LogIndex) -> DatabaseResult<Revision> {
+        let (view, mut revision) = (self.view()?, self.stamp.head);
+        while revision.index == index
+            && let Some(record) = journal::record_after(&**view, revision.calls - 1)?
+        {
+            revision = record
+                .calls
+                .iter()
+                .take_while(|call| call.index != index)
+                .fold(record.before, Revision::after);
+        }
+        Ok(revision)
+    }
+}
+
+impl DatabaseHandle {
+    /// Returns why a stopped node whose log ends at `last` could not continue alone. It first installs a copy that has arrived.
+    pub(crate) fn gap_of_survivor(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
+        self.with(|engine| {
+            if engine.gap(last)?.is_none() {
+                return Ok(None);
+            }
+            engine.resume_spool()?;
+            while engine.install_piece()? {}
+            Ok(engine.gap(last)?.filter(|_| !engine.is_fallback()))
+        })
+    }
+
+    /// Prepares for the calls of a forced recovery, whose log ends at `last` and continues at `resumes_at`.
+    pub(crate) fn begin_recovery(
+        &self,
+        last: LogIndex,
+        resumes_at: LogIndex,
+    ) -> Result<Option<StateGap>, CallError> {
+        // The database has the calls of this recovery already if an earlier start was interrupted.
+        let gap = self.gap_of_survivor(resumes_at)?;
+        self.with(|engine| {
+            let head = engine.stamp.head.index;
+            if engine.is_fallback() {
+                engine.on_mismatch =
+                    engine.gap(resumes_at)?.map_or(OnMismatch::Skip, |_| OnMismatch::Skipping);
+            }
+            let is_ahead = head >= last && head != resumes_at && !engine.is_fallback();
+            let gap = gap.or(is_ahead.then_some(StateGap::Ahead));
+            engine.is_usable = gap.is_none();
+            Ok(gap)
+        })
+    }
+
+    /// Returns the version under which the rows were last changed.
+    pub(crate) fn version(&self) -> u16 {
+        self.lock().head_version()
+    }
+
+    /// Continues with the rows as they are, and raises them to the version of `context`. Returns the index of their last call,
+    /// unless the log has led to them.
+    pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
+        self.with(|engine| {
+            let (mode, rows) = (
+                core::mem::replace(&mut engine.on_mismatch, OnMismatch::Fail),
+                engine.revision_before(context.index)?,
+            );
+            if mode == OnMismatch::Fail || (mode == OnMismatch::Skip && engine.at == rows) {
+                return Ok(None);
+            }
+            engine.at = rows;
+            engine.replayed.clear();
+            let was_raised = engine.next_recorded()?.is_some_and(|next| next.kind == Kind::Raise);
+            if was_raised || engine.head_version() < context.version {
+                engine.call(Call::new(context, Kind::Raise))?;
+            }
+            Ok(Some(rows.index))
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! [`DatabaseApi`]: the types of a database's commands and queries, in the encoding of a typed state.
+
+use core::marker::PhantomData;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::encoding::{self, CommandResult, DEPTH_MAX, Messages, Mode, QueryResult};
+use crate::application::state_machine::{Context, DatabaseResult, Rules};
+
+/// The commands and queries of a [`Database`](crate::state_machine::Database), as Rust types.
+///
+/// Implement it for a marker type, which clients can share without linking the engine. They call
+/// [`Client::database`](crate::Client::database), which works the same with and without [`WithMap`](crate::kv::WithMap). The
+/// database passes its bytes to [`serve_command`](DatabaseApi::serve_command) and [`serve_query`](DatabaseApi::serve_query).
+///
+/// The encoding is that of [`Replicated`](crate::Replicated), with the same restrictions on the types.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::state_machine::{Context, DatabaseApi, Rules};
+///
+/// struct Counter;
+///
+/// impl DatabaseApi for Counter {
+///     type Command = u64;
+///     type Answer = u64;
+///     type Query = ();
+///     type Reply = u64;
+///
+///     fn api_rules() -> Rules {
+///         Rules::new("counter", 1..=1)
+///     }
+/// }
+///
+/// // In `Database::apply`:
+/// let (context, command, mut sum) = (Context::default(), Counter::encode_command(&5), 0);
+/// Counter::serve_command(&context, &command, |amount| {
+///     sum += amount;
+///     Ok(sum)
+/// })?;
+/// assert_eq!(sum, 5);
+/// # Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
+/// ```
+pub trait DatabaseApi: Sized {
+    /// A request that can change the state.
+    type Command: DeserializeOwned + Serialize;
+    /// The result of a command.
+    type Answer: DeserializeOwned + Serialize;
+    /// A read-only request.
+    type Query: DeserializeOwned + Serialize;
+    /// The result of a query.
+    type Reply: DeserializeOwned + Serialize;
+
+    /// Returns the same as [`Database::rules`](crate::state_machine::Database::rules).
+    #[must_use]
+    fn api_rules() -> Rules;
+
+    /// Returns the lowest version that can apply a command, like [`Replicated::needs`](crate::Replicated::needs).
+    #[must_use]
+    fn needs_version(_command: &Self::Command) -> u16 {
+        *Self::api_rules().versions().end()
+    }
+
+    /// Returns whether a [watch](crate::client::TypedClient::watch) continues to wait after this reply. The default is `false`.
+    #[must_use]
+    fn keeps_waiting(_query: &Self::Query, _reply: &Self::Reply) -> bool {
+        false
+    }
+
+    /// Decodes a command, passes it to `apply`, and encodes the answer.
+    ///
+    /// `apply` is not called for a command that is malformed or needs a later version. Its client gets an error, or retries.
+    ///
+    /// # Errors
+    ///
+    /// The error of `apply`.
+    fn serve_command(
+        context: &Context,
+        command: &[u8],
+        apply: impl FnOnce(Self::Command) -> DatabaseResult<Self::Answer>,
+    ) -> DatabaseResult<Bytes> {
+        let is_early = encoding::split_command(command).is_some_and(|(needs, _)| needs > context.version);
+        let result = match Self::decode_command(command) {
+            _ if is_early => CommandResult::TooEarly(context.version),
+            Some(command) => CommandResult::Answer(apply(command)?),
+            None => CommandResult::Malformed,
+        };
+        Ok(result.encode())
+    }
+
+    /// Decodes a query, passes it to `answer`, and encodes the reply.
+    ///
+    /// # Errors
+    ///
+    /// The error of `answer`.
+    fn serve_query(
+        query: &[u8],
+        answer: impl FnOnce(&Self::Query) -> DatabaseResult<Self::Reply>,
+    ) -> DatabaseResult<Bytes> {
+        let Some((query, mode)) = encoding::decode_query(query, DEPTH_MAX) else { return Ok(Bytes::new()) };
+        let reply = answer(&query)?;
+        let result = match mode {
+            None => QueryResult::Plain(reply),
+            Some(Mode::Watch) if Self::keeps_waiting(&query, &reply) => QueryResult::Waits,
+            Some(Mode::Now | Mode::Watch) => QueryResult::Reply(reply),
+        };
+        Ok(result.encode())
+    }
+
+    /// Decodes a command, for [`grows`](crate::state_machine::Database::grows) or an authorizer.
+    #[must_use]
+    fn decode_command(command: &[u8]) -> Option<Self::Command> {
+        encoding::decode_exactly(encoding::split_command(command)?.1, DEPTH_MAX).ok()
+    }
+
+    /// Decodes a query, for an authorizer.
+    #[must_use]
+    fn decode_query(query: &[u8]) -> Option<Self::Query> {
+        encoding::decode_query(query, DEPTH_MAX).map(|(query, _)| query)
+    }
+
+    /// Decodes a query if it belongs to a watch, for [`waits`](crate::state_machine::Database::waits).
+    #[must_use]
+    fn decode_watch(query: &[u8]) -> Option<Self::Query> {
+        let (query, mode) = encoding::decode_query(query, DEPTH_MAX)?;
+        (mode == Some(Mode::Watch)).then_some(query)
+    }
+
+    /// Encodes a command as a client sends it, for a test or a simulation.
+    ///
+    /// # Panics
+    ///
+    /// Panics if bincode cannot encode the command.
+    #[must_use]
+    fn encode_command(command: &Self::Command) -> Bytes {
+        encoding::command::<OnDatabase<Self>>(command).expect("bincode can encode the command")
+    }
+
+    /// Encodes a query, for a test or a simulation. Its result is the encoding of `Some(reply)`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if bincode cannot encode the query.
+    #[must_use]
+    fn encode_query(query: &Self::Query) -> Bytes {
+        encoding::query::<OnDatabase<Self>>(query, None).expect("bincode can encode the query")
+    }
+}
+
+/// The type parameter of a [`TypedClient`](crate::client::TypedClient) for the [`DatabaseApi`] `A`.
+pub struct OnDatabase<A>(PhantomData<A>);
+
+impl<A: DatabaseApi> Messages for OnDatabase<A> {
+    type Command = A::Command;
+    type Answer = A::Answer;
+    type Query = A::Query;
+    type Reply = A::Reply;
+
+    fn supported() -> Rules {
+        A::api_rules()
+    }
+
+    fn version_for(command: &A::Command) -> u16 {
+        A::needs_version(command)
+    }
+
+    fn depth_max() -> usize {
+        DEPTH_MAX
+    }
+}

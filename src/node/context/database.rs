@@ -1,0 +1,71 @@
+//! What a node knows about its database between two rounds of maintenance: its room, and the reads that have failed.
+//!
+//! Each round measures the disk, and grants a *window* of commands that are sure to fit. A leader admits no more than that, and
+//! every node begins the next round when it has applied half of it.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::application::state_machine::stored::{DatabaseReader, Resources, disk_cost};
+use crate::base::time::Instant;
+use crate::node::Problem;
+
+/// Time for which a failed read is a problem, unless the same reader succeeds. Only a success ends that of an audit.
+const FAILURE_LASTS: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct DatabaseStatus {
+    /// The findings of the last round.
+    pub(in crate::node) resources: Resources,
+    /// Cost of the commands that were applied since that round began, and since the running one did.
+    unmeasured: u64,
+    since_round: u64,
+    /// Time of the last read of each kind, if it has failed.
+    failures: BTreeMap<DatabaseReader, Instant>,
+}
+
+impl DatabaseStatus {
+    pub(in crate::node) fn note_command(&mut self, length: usize) {
+        self.unmeasured = self.unmeasured.saturating_add(disk_cost(length));
+        self.since_round = self.since_round.saturating_add(disk_cost(length));
+    }
+
+    pub(in crate::node) fn begin_round(&mut self) {
+        self.since_round = 0;
+    }
+
+    pub(in crate::node) fn end_round(&mut self, now: Instant, resources: Resources) {
+        self.resources = resources;
+        self.unmeasured = self.since_round;
+        self.failures.retain(|reader, at| *reader == DatabaseReader::Audit || now < *at + FAILURE_LASTS);
+    }
+
+    pub(in crate::node) fn needs_round(&self) -> bool {
+        self.resources.window.is_some_and(|window| self.since_round >= window.div_ceil(2))
+    }
+
+    /// Returns whether another command may follow those of this cost, which are not applied yet.
+    pub(in crate::node) fn admits_after(&self, in_flight: u64) -> bool {
+        self.resources.window.is_none_or(|window| self.unmeasured.saturating_add(in_flight) < window)
+    }
+
+    pub(in crate::node) fn note_failure(&mut self, now: Instant, reader: DatabaseReader) {
+        self.failures.insert(reader, now);
+    }
+
+    pub(in crate::node) fn note_success(&mut self, reader: DatabaseReader) {
+        self.failures.remove(&reader);
+    }
+
+    pub(in crate::node) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let Resources { usage, is_full, missing_bytes, .. } = self.resources;
+        let full =
+            usage.free_bytes.filter(|_| is_full).map(|free_bytes| Problem::DatabaseFull { free_bytes });
+        let room = missing_bytes.map(|missing_bytes| Problem::NoRoomForState { missing_bytes }).or(full);
+        let unreadable =
+            self.failures.keys().next().map(|reader| Problem::DatabaseUnreadable { reader: *reader });
+        room.into_iter().chain(unreadable)
+    }
+}

@@ -1,0 +1,57 @@
+//! Loads a backup into the state machine of the binary that restores it, before anything is written.
+
+use super::{ForcedRecovery, apply_all, restore_machine};
+use crate::application::state_machine::stored::DatabaseHandle;
+use crate::application::state_machine::{DatabaseError, StateMachine};
+use crate::base::id::LogIndex;
+use crate::node::executor::calls;
+use crate::node::snapshots::read_back::verified_snapshot;
+use crate::node::upgrades::versions::check_folder;
+use crate::node::{Durable, StartError};
+use crate::raft::{Recovered, Snapshot};
+
+impl Durable {
+    /// Checks that a state machine can continue from the snapshot and all entries.
+    ///
+    /// If the state is in memory and the state machine has a database, this also applies the entries, and returns the snapshot after them.
+    pub(crate) fn load_into(
+        &self,
+        machine: &mut impl StateMachine,
+        is_in_memory: bool,
+    ) -> Result<Option<Snapshot>, StartError> {
+        let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
+        let found = Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
+        check_folder(&machine.rules(), &found, true)?;
+        let database = machine.stored().map(|stored| stored.handle().clone());
+        database.as_ref().map_or(Ok(()), DatabaseHandle::check_directory)?;
+        let Some(database) = database.filter(|_| is_in_memory) else {
+            return restore_machine(&found.snapshot, machine).map(|_| None);
+        };
+        database.begin_import();
+        let mut cluster_state = restore_machine(&found.snapshot, machine)?;
+        apply_all(&mut cluster_state, &found.entries, machine)?;
+        let at = found.entries.last().map_or(found.snapshot.at, |last| last.at);
+        database.name_import(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
+        let state = verified_snapshot(&cluster_state, calls::freeze(machine))()?;
+        Ok(Some(Snapshot { at, state, ..found.snapshot }))
+    }
+
+    /// Returns the version of the state machine that is active after the entries up to an index.
+    pub(crate) fn version_at(&self, index: LogIndex) -> Result<u16, StartError> {
+        let entries = &self.entries[..self.entries.partition_point(|entry| entry.at.index <= index)];
+        Ok(super::replay(self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?, entries)?.version())
+    }
+}
+
+impl ForcedRecovery {
+    /// Replaces the entries before the recovery's own by the snapshot of [`Durable::load_into`].
+    pub(crate) fn with_import(mut self, imported: &Snapshot) -> ForcedRecovery {
+        self.batch.entries.retain(|entry| entry.at.index > imported.at.index);
+        if let (Some(snapshot), Some(hard_state)) = (&mut self.batch.snapshot, &mut self.batch.hard_state) {
+            snapshot.at = imported.at;
+            snapshot.state = imported.state.clone();
+            hard_state.commit = imported.at.index;
+        }
+        self
+    }
+}

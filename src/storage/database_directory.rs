@@ -1,0 +1,86 @@
+//! Gives a state on disk a [`Folder`] for its own files.
+
+use std::io;
+use std::path::Path;
+
+use super::folder::{Bytes as _, Folder, SystemFolder};
+use crate::application::state_machine::Stored;
+use crate::application::state_machine::stored::Directory;
+
+impl Stored {
+    /// Names the directory of the database. No other node may use it.
+    ///
+    /// The node watches the [free space](crate::guide::state_on_disk#disk-space) there, and adds the files `state.reserve`,
+    /// `state.copy` and `state.progress`. By default, a `RaftNode` uses its data directory, which is right only if the database
+    /// is on the same file system.
+    #[must_use]
+    pub fn directory(self, path: impl AsRef<Path>) -> Stored {
+        self.folder(SystemFolder::of_others(path.as_ref()))
+    }
+
+    /// Sets the [directory](Stored::directory) on any file system, such as that of the simulator.
+    #[must_use]
+    pub fn folder(self, folder: impl Folder) -> Stored {
+        self.handle().set_directory(Box::new(InFolder(folder)), true);
+        self
+    }
+
+    /// Uses the data directory of the node, unless the application has named another one.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn default_to(&self, data_dir: &Path) {
+        self.handle().set_directory(Box::new(InFolder(SystemFolder::of_others(data_dir))), false);
+    }
+}
+
+struct InFolder<F>(F);
+
+impl<F: Folder> InFolder<F> {
+    /// Adds the path to the error of an operation on a file.
+    fn on<T>(&self, name: &str, operation: impl FnOnce(&F) -> io::Result<T>) -> io::Result<T> {
+        operation(&self.0)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}/{name}: {error}", self.0.place())))
+    }
+}
+
+impl<F: Folder> Directory for InFolder<F> {
+    fn free_bytes(&self) -> Option<u64> {
+        self.0.free_bytes()
+    }
+
+    fn length(&self, name: &str) -> io::Result<Option<u64>> {
+        self.on(name, |folder| {
+            // Unlike opening the file, this fails if the directory is missing.
+            let exists = folder.list()?.iter().any(|found| found == name);
+            exists.then(|| folder.open(name)?.length()).transpose()
+        })
+    }
+
+    fn create(&self, name: &str) -> io::Result<()> {
+        self.on(name, |folder| folder.create(name).map(drop))
+    }
+
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; length];
+        self.on(name, |folder| folder.open(name)?.read(offset, &mut buffer))?;
+        Ok(buffer)
+    }
+
+    fn write(&self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.on(name, |folder| folder.open(name)?.write(offset, bytes))
+    }
+
+    fn sync(&self, name: &str) -> io::Result<()> {
+        self.on(name, |folder| folder.open(name)?.sync())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.on(from, |folder| folder.rename(from, to).and_then(|()| folder.sync()))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        if self.length(name)?.is_none() {
+            return Ok(());
+        }
+        self.on(name, |folder| folder.remove(name).and_then(|()| folder.sync()))
+    }
+}
