@@ -43,6 +43,9 @@ impl Store {
     }
 
     fn get(&self, key: &[u8]) -> DatabaseResult<Bytes> {
+        if self.is_cleared {
+            return Ok(self.changes.get(key).cloned().unwrap_or_default());
+        }
         let committed = || self.view()?.query(&QueryContext::default(), key);
         self.changes.get(key).cloned().map_or_else(committed, Ok)
     }

@@ -146,3 +146,47 @@ fn split_commit_violates_the_contract() {
     }
     rivven_sim::storage::database_suite::commits_are_atomic::<Rig>(1);
 }
+
+/// The suite on real files, where it kills a child process.
+#[cfg(test)]
+mod on_files {
+    use rivven_sim::storage::database_suite::{Directory, commits_are_atomic};
+
+    use super::*;
+
+    impl DatabaseRig for Store {
+        type Database = Store;
+        type Medium = Directory;
+
+        fn open(directory: Directory) -> DatabaseResult<Store> {
+            Store::new(redb::Database::create(directory.path().join("store.redb"))?)
+        }
+
+        fn command(choices: &mut Stream) -> Bytes {
+            Counters::command(choices)
+        }
+    }
+
+    impl DatabaseRig for Split {
+        type Database = Split;
+        type Medium = Directory;
+
+        fn open(directory: Directory) -> DatabaseResult<Split> {
+            Store::open(directory).map(Split)
+        }
+
+        fn command(choices: &mut Stream) -> Bytes {
+            Counters::command(choices)
+        }
+    }
+
+    rivven_sim::database_suite!(contract, Store);
+
+    #[test]
+    #[should_panic = "write both in one transaction"]
+    fn split_commit_violates_the_contract() {
+        for seed in 1..=3 {
+            commits_are_atomic::<Split>(seed);
+        }
+    }
+}

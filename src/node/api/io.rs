@@ -355,7 +355,7 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node could not read its database for an audit or a transfer. It keeps running.
+    /// The node could not read its database for an audit, a backup or a transfer. It keeps running.
     #[non_exhaustive]
     DatabaseUnreadable {
         /// What has failed.

@@ -99,7 +99,9 @@ pub enum Problem {
         node: NodeId,
     },
     /// The disk of the node's database has only its reserve left.
-    #[error("the disk of the database is full, with {free_bytes} bytes left; delete data, or add space")]
+    #[error(
+        "the disk of the database is full, with {free_bytes} bytes left in `Stored::directory` or else the data directory; delete data, or add space"
+    )]
     #[non_exhaustive]
     DatabaseFull {
         /// The free space.

@@ -27,9 +27,13 @@ pub(in crate::node) struct DatabaseStatus {
 }
 
 impl DatabaseStatus {
+    pub(in crate::node) fn cost(&self, length: usize) -> u64 {
+        disk_cost(length, self.resources.reserve)
+    }
+
     pub(in crate::node) fn note_command(&mut self, length: usize) {
-        self.unmeasured = self.unmeasured.saturating_add(disk_cost(length));
-        self.since_round = self.since_round.saturating_add(disk_cost(length));
+        self.unmeasured = self.unmeasured.saturating_add(self.cost(length));
+        self.since_round = self.since_round.saturating_add(self.cost(length));
     }
 
     pub(in crate::node) fn begin_round(&mut self) {

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::disk_cost;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -99,7 +98,7 @@ impl Throttle {
         let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
         let is_open = is_open && cx.database.admits_after(self.released_cost);
         let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
-        let cost = disk_cost(submitted.proposal.length());
+        let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
         self.released_cost -= self.released.insert(id, cost).unwrap_or_default();
         Some((id, submitted))

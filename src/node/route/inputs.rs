@@ -1,7 +1,8 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
-use crate::application::state_machine::StateMachine;
+use crate::application::state_machine::{DatabaseReader, StateMachine};
 use crate::base::id::WriteId;
+use crate::node::backup::data::ExportResult;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
 use crate::node::{Halt, Node};
@@ -78,7 +79,15 @@ impl<S: StateMachine> Node<S> {
             }
             JobResult::PieceRead { to, piece } => state.state_transfer.handle_served(cx, to, piece),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
-            JobResult::Exported { key, result, data } => state.exports.handle_result(cx, key, result, &data),
+            JobResult::Exported { key, result, data } => {
+                state.exports.handle_result(cx, key, result, &data);
+                if result == ExportResult::Failed {
+                    self.handle_unreadable_database(
+                        DatabaseReader::Backup,
+                        String::from_utf8_lossy(&data).into_owned(),
+                    );
+                }
+            }
             JobResult::PlanFound { job, changes } => state.control.plan_found(job, changes),
             JobResult::MetadataEncoded { job, metadata } => {
                 state.metadata_cache.handle_encoded(cx, &state.watchers, job, metadata);

@@ -25,6 +25,8 @@ pub(crate) struct LogUsage {
     pub(crate) state: u64,
     pub(crate) snapshot_bytes: u64,
     pub(crate) segment: u64,
+    /// The most segments that the log has used between two snapshots.
+    pub(crate) segments_per_snapshot: u64,
 }
 
 /// The rule. It has no state.
@@ -69,10 +71,11 @@ impl Resources {
 
     /// Checks a data directory against "Disk space" in the manual's limits.
     pub(crate) fn log(&self, node: u64, usage: LogUsage) -> Verdict {
-        let LogUsage { used, records, state, snapshot_bytes, segment } = usage;
+        let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
         let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
-        let limit =
-            2 * records + 3 * segment + entries + (9 * segment).max(entries + 5 * segment) + 2 * state;
+        // A simulated segment holds only a few writes, so up to half of it stays unused.
+        let written = 2 * records + 3 * segment + entries;
+        let limit = 2 * written + (segments_per_snapshot + 5).max(9) * segment + 2 * state;
         if used <= limit {
             return Ok(());
         }
@@ -108,9 +111,16 @@ mod tests {
         assert!(
             Resources.journal(1, 17 << 20, 1 << 20).is_ok() && Resources.journal(1, 17 << 20, 0).is_err()
         );
-        let usage = LogUsage { used: 1502, records: 100, state: 1, snapshot_bytes: 50, segment: 100 };
+        let usage = LogUsage {
+            used: 2102,
+            records: 100,
+            state: 1,
+            snapshot_bytes: 50,
+            segment: 100,
+            segments_per_snapshot: 4,
+        };
         assert!(
-            Resources.log(1, usage).is_ok() && Resources.log(1, LogUsage { used: 1503, ..usage }).is_err()
+            Resources.log(1, usage).is_ok() && Resources.log(1, LogUsage { used: 2103, ..usage }).is_err()
         );
         let mut large = entry(2, 2, "");
         large.content = Content::Command(Bytes::from(vec![0; BATCH_BYTES_MAX + 1]));

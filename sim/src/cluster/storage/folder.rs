@@ -260,6 +260,12 @@ impl SimFolder {
         lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
     }
 
+    /// Returns the number of the segment that a log writes to.
+    pub(crate) fn current_segment(&self) -> Option<u64> {
+        let number = |name: &String| u64::from_str_radix(name.strip_prefix("log-")?, 16).ok();
+        lock(&self.disk).now().seen.keys().rev().find_map(number)
+    }
+
     pub(super) fn set_capacity(&self, bytes: usize) {
         lock(&self.space).capacity = Some(bytes);
     }

@@ -269,6 +269,10 @@ impl NodeDisk {
         }
     }
 
+    pub(super) fn current_segment(&mut self) -> Option<u64> {
+        self.stored()?.folder()?.current_segment()
+    }
+
     /// Replaces the files of a segment log. The process must have ended.
     pub(super) fn replace_files(&mut self, files: Files) {
         self.replace(Image::Files(folder::Image::of_files(files)));

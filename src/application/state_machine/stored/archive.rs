@@ -17,7 +17,7 @@ use super::journal::{self, Phase, Record, Revision, Stamp, length_of, seal, unse
 use super::messages::{FilePiece, Rows};
 use super::readers::{DatabaseReader, Reader};
 use super::source::{hash_rows, read_file, read_rows};
-use crate::application::state_machine::CallError;
+use crate::application::state_machine::{CallError, Context};
 use crate::base::id::LogIndex;
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -240,6 +240,10 @@ impl DatabaseHandle {
             else {
                 return Ok(());
             };
+            // An import can fail, and a file is not replaced within a transaction.
+            if engine.method == CopyMethod::File && engine.stamp.head.calls > 0 {
+                return Err("an import needs an empty database; move this one away".into());
+            }
             let state = importer.machine().snapshot();
             engine.move_to(
                 Revision { calls: 1, chain: xxh3_64_with_seed(&state, index.value()), index },
@@ -262,7 +266,13 @@ impl DatabaseHandle {
             if core::mem::take(&mut engine.import_phase) == ImportPhase::Loaded
                 && let (Some(mut importer), Some(database)) = (engine.importer.take(), &mut engine.database)
             {
-                importer.import(&mut **database, engine.snapshot_version)?;
+                let version = engine.snapshot_version;
+                if version > 1 {
+                    database.raised(&Context { version, ..Context::new(engine.at.index, 1) })?;
+                }
+                importer
+                    .import(&mut **database, version)
+                    .map_err(|error| format!("in the import: {error}"))?;
                 engine.stamp = Stamp { head: engine.at, base: engine.at.calls, ..Stamp::default() };
             }
             engine.write(Vec::new(), true)

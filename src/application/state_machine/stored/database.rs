@@ -82,7 +82,8 @@ pub trait Database: Send + 'static {
 
     /// Writes the schema and the data of version 1 into a database without rows, in the open transaction.
     ///
-    /// All nodes must write the same, so later changes belong into [`raised`](Database::raised).
+    /// All nodes must write the same, so later changes belong in [`raised`](Database::raised). A restore calls it after
+    /// `clear_as(1)`, so the schema may exist already.
     fn initialize(&mut self) -> DatabaseResult<()> {
         Ok(())
     }

@@ -14,8 +14,8 @@ use super::journal::{
     seal, unseal,
 };
 use super::messages::{Fragment, ReceiverState};
-use super::readers::{DatabaseReader, OpenView, Reader, Readers, Written};
-use super::space::{Space, disk_cost};
+use super::readers::{Allowance, DatabaseReader, OpenView, Reader, Readers};
+use super::space::Space;
 use super::spool::Spool;
 use crate::application::state_machine::catch_panic;
 use crate::application::state_machine::{CallError, RestoreError, StateMachine};
@@ -73,13 +73,23 @@ pub(super) struct Fetch {
     pub(super) partial: Vec<u8>,
     pub(super) checksum: u64,
     pub(super) spool: Option<Spool>,
-    /// Whether a spool has run out of room.
+    /// Whether the missing calls have not fitted, so that a copy is tried.
+    pub(super) wants_copy: bool,
+    pub(super) survey: Option<Survey>,
+    /// Whether the rows fit only in place of the old ones.
     pub(super) is_in_place: bool,
     /// Disk space that the last piece lacked.
     pub(super) missing_bytes: Option<u64>,
     /// Ticks that are left of the pause after that, and its whole length.
     pub(super) pauses_for: u32,
     pub(super) last_pause: u32,
+}
+
+/// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
+pub(super) struct Survey {
+    pub(super) of: Revision,
+    pub(super) after: Option<Bytes>,
+    pub(super) bytes: u64,
 }
 
 /// What a replay does with a call that the journal does not have next.
@@ -129,9 +139,8 @@ pub(super) struct Engine {
     /// Calls in the open transaction, with the revision before them.
     batch: Option<(Revision, Vec<Call>)>,
     batch_bytes: usize,
-    /// Bytes that were committed since the last sync, and the disk space that they may yet take.
+    /// Bytes that were committed since the last sync.
     unsynced: usize,
-    pub(super) unsynced_cost: u64,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
     pub(super) checkpoint: LogIndex,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
@@ -178,7 +187,6 @@ impl Engine {
             batch_bytes: 0,
             // The last process may have left its commits in the page cache.
             unsynced: 1,
-            unsynced_cost: 0,
             checkpoint: LogIndex::default(),
             is_identified: false,
             fetch: Fetch::default(),
@@ -206,7 +214,11 @@ impl Engine {
             let mut has_rows = false;
             view.rows_as(1, None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
             drop(view);
-            return if has_rows { Err(DatabaseError::NotEmpty.into()) } else { self.initialize() };
+            if has_rows {
+                return Err(DatabaseError::NotEmpty.into());
+            }
+            self.initialize()?;
+            return self.write(Vec::new(), false);
         };
         if let Some((format, _)) = journal::checked(&stamp).filter(|(format, _)| *format != FORMAT) {
             return Err(DatabaseError::Format(format).into());
@@ -220,13 +232,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Commits the initial data to a database without rows.
+    /// Writes the initial data to a database without rows, in the open transaction.
     pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
         self.stamp = Stamp::default();
         self.version = None;
         self.anchored.clear();
-        self.database()?.initialize()?;
-        self.write(Vec::new(), false)
+        self.database()?.initialize()
     }
 
     pub(super) fn database(&mut self) -> DatabaseResult<&mut dyn Database> {
@@ -386,8 +397,7 @@ impl Engine {
         self.stamp.head = before.after(&call);
         self.version = Some(call.version);
         self.batch_bytes += call.length();
-        self.readers.written.cost += disk_cost(call.length());
-        self.unsynced_cost += disk_cost(call.length());
+        self.space.note_write(call.length());
         self.batch.get_or_insert((before, Vec::new())).1.push(call);
         if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) {
             self.commit(false)?;
@@ -406,7 +416,7 @@ impl Engine {
         let record = seal(&Record { before, after: self.stamp.head, calls });
         self.stamp.journal_bytes += length_of(&record);
         self.stamp.size += length_of(&record);
-        self.readers.written.bytes += length_of(&record);
+        self.readers.written += length_of(&record);
         self.unsynced += core::mem::take(&mut self.batch_bytes);
         changes.push((self.stamp.head.calls, Some(record)));
         self.write(changes, sync)
@@ -414,10 +424,7 @@ impl Engine {
 
     /// Commits the open transaction together with the stamp. Nothing else commits.
     pub(super) fn write(&mut self, mut changes: Vec<JournalChange>, sync: bool) -> DatabaseResult<()> {
-        // Until a sync, an engine may keep pages in memory, or be unable to reuse the ones that they replace.
-        let may_fill =
-            self.unsynced_cost >= self.space.reserve / 8 && self.space.is_short(self.unsynced_cost);
-        let sync = sync || may_fill || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
+        let sync = sync || self.space.needs_sync() || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
         changes.push((STAMP, Some(seal(&self.stamp))));
         self.views.clear();
         self.database()?.commit(&changes, sync)?;
@@ -425,22 +432,22 @@ impl Engine {
         if sync {
             self.database()?.sync_commits()?;
             self.unsynced = 0;
-            self.unsynced_cost = 0;
+            self.space.unsynced = 0;
         }
         self.space.release_ballast();
         Ok(())
     }
 
-    fn allowance(&self) -> Written {
-        Written {
+    fn allowance(&self) -> Allowance {
+        Allowance {
             bytes: self.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
-            cost: if self.space.is_short(0) { self.space.reserve / 4 } else { u64::MAX },
+            space: if self.space.is_short(0) { self.space.reserve / 4 } else { u64::MAX },
         }
     }
 
     /// Takes the views of the readers that retain too much. Returns whether there were any.
     pub(super) fn drop_costly_readers(&mut self) -> bool {
-        let has_dropped = self.readers.enforce(self.allowance());
+        let has_dropped = self.readers.enforce(self.allowance(), self.space.room());
         if has_dropped {
             self.receivers
                 .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_dropped()));
@@ -479,7 +486,7 @@ impl Engine {
         let (allowance, retained) = (self.allowance(), self.stamp.journal_bytes);
         // One that has a view is judged as a reader.
         let is_costly = |_: &NodeId, receiver: &mut Receiver| {
-            let limit = allowance.bytes.saturating_add(receiver.credit).min(allowance.cost);
+            let limit = allowance.bytes.saturating_add(receiver.credit).min(allowance.space);
             receiver.calls < oldest && receiver.copy.is_none() && retained > limit
         };
         for (node, receiver) in self.receivers.extract_if(.., is_costly) {
@@ -512,7 +519,7 @@ impl Engine {
     /// Returns a reader of the head. There must be no open transaction.
     pub(super) fn reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
         let reader = Reader::new(self.committed()?, self.stamp.head, self.head_version(), self.stamp.size);
-        Ok(self.readers.register(purpose, reader))
+        Ok(self.readers.register(purpose, reader, self.space.room()))
     }
 
     /// Takes all views away before the state is replaced. Returns whether the last read has returned.
@@ -550,7 +557,7 @@ impl Engine {
         }
         self.stamp.size += to_u64(length);
         self.unsynced += length;
-        self.unsynced_cost += disk_cost(length);
+        self.space.note_write(length);
         self.stamp.phase = phase;
         self.write(Vec::new(), false)
     }

@@ -72,6 +72,7 @@ pub(crate) struct Resources {
     pub(crate) is_full: bool,
     /// The [cost](super::disk_cost) of the commands that may follow before the next round, if there is a limit.
     pub(crate) window: Option<u64>,
+    pub(crate) reserve: u64,
     /// The last reader that was dropped since the previous round.
     pub(crate) dropped: Option<DatabaseReader>,
     /// Disk space that a transfer to this node lacks.
@@ -291,6 +292,7 @@ impl Engine {
                 // Below feature level 6, a copy does not name its version.
                 self.version = self.version.max(Some(self.snapshot_version));
             }
+            self.tidy()?;
         }
         report.deadline = self.next_deadline()?;
         Ok(())
@@ -319,7 +321,8 @@ impl Engine {
             dropped_readers: self.readers.dropped,
         };
         resources.is_full = self.space.review();
-        resources.window = self.space.window(self.unsynced_cost);
+        resources.window = self.space.window();
+        resources.reserve = self.space.reserve;
         resources.dropped = self.readers.unreported.take();
         resources.missing_bytes = self.fetch.missing_bytes;
     }

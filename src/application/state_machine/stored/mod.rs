@@ -112,8 +112,8 @@ impl Stored {
     /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
     ///
     /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A restore loads
-    /// the backup into it. `import` then gets the database with its initial data, that state machine and the active version, and
-    /// writes the state in the open transaction. See [the guide](crate::guide::state_on_disk#move-a-state-from-memory).
+    /// the backup into it. `import` then gets the database after `initialize` and `raised`, that state machine and the active
+    /// version, and writes the state in the open transaction. See [the guide](crate::guide::state_on_disk#move-a-state-from-memory).
     ///
     /// # Errors
     ///
@@ -150,7 +150,8 @@ impl Stored {
 
     /// Sets the free space below which the [disk counts as full](crate::guide::state_on_disk#disk-space). The default is 64 MiB.
     ///
-    /// It must be at least four times as much as one command can write, including a deletion.
+    /// The node assumes that a command writes at most 1/64 of it, besides four times its own length. Raise it if short commands
+    /// write more, as a bulk `UPDATE` does. A deletion that runs alone may write a quarter of it.
     #[must_use]
     pub fn reserve_bytes(self, bytes: u64) -> Stored {
         self.handle.lock().space.reserve = bytes;

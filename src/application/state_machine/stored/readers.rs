@@ -55,13 +55,13 @@ impl Deref for OpenView {
     }
 }
 
-/// An amount of writing.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Written {
-    /// Bytes of journal records.
+/// What may happen while a reader has its view.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    /// Bytes of new journal records.
     pub(super) bytes: u64,
-    /// Estimated [disk space](super::space::disk_cost).
-    pub(super) cost: u64,
+    /// Loss of disk space.
+    pub(super) space: u64,
 }
 
 /// The view of one reader, which the engine can take away.
@@ -137,50 +137,65 @@ impl Reader {
 struct Registration {
     purpose: DatabaseReader,
     reader: Weak<Reader>,
-    /// What had been written when it began.
-    began: Written,
+    /// A read that ignores its deadline keeps the view after its reader was dropped.
+    view: Weak<OpenView>,
+    /// What had been written when it began, and the room on the disk.
+    began: u64,
+    room: Option<u64>,
     /// Time of the first round of maintenance since then.
     seen_at: Option<Instant>,
+}
+
+impl Registration {
+    fn is_open(&self) -> bool {
+        self.reader.strong_count() > 0 && self.view.strong_count() > 0
+    }
 }
 
 /// All readers that have a view.
 #[derive(Default)]
 pub(super) struct Readers {
     open: Vec<Registration>,
-    /// What this process has written.
-    pub(super) written: Written,
+    /// Bytes of the journal records that this process has written.
+    pub(super) written: u64,
     /// Number of readers that were dropped, and the last one that is not reported yet.
     pub(super) dropped: u64,
     pub(super) unreported: Option<DatabaseReader>,
 }
 
 impl Readers {
-    pub(super) fn register(&mut self, purpose: DatabaseReader, reader: Reader) -> Arc<Reader> {
+    pub(super) fn register(
+        &mut self,
+        purpose: DatabaseReader,
+        reader: Reader,
+        room: Option<u64>,
+    ) -> Arc<Reader> {
         let reader = Arc::new(reader);
-        self.open.retain(|open| open.reader.strong_count() > 0);
+        self.open.retain(Registration::is_open);
         self.open.push(Registration {
             purpose,
             reader: Arc::downgrade(&reader),
+            view: lock(&reader.view).as_ref().map(Arc::downgrade).unwrap_or_default(),
             began: self.written,
+            room,
             seen_at: None,
         });
         reader
     }
 
     /// Drops the readers that retain more than their allowance. Returns whether there were any.
-    pub(super) fn enforce(&mut self, allowance: Written) -> bool {
+    pub(super) fn enforce(&mut self, allowance: Allowance, room: Option<u64>) -> bool {
         let before = self.dropped;
         for open in core::mem::take(&mut self.open) {
             let Some(reader) = open.reader.upgrade() else { continue };
-            let is_within = self.written.bytes - open.began.bytes
-                <= allowance.bytes.saturating_add(reader.credit())
-                && self.written.cost - open.began.cost <= allowance.cost;
-            if is_within {
-                self.open.push(open);
-            } else {
+            let lost = open.room.zip(room).map_or(0, |(before, now)| before.saturating_sub(now));
+            let is_within = self.written - open.began <= allowance.bytes.saturating_add(reader.credit())
+                && lost <= allowance.space;
+            if !is_within && !reader.is_dropped() {
                 reader.revoke();
                 self.note_dropped(open.purpose);
             }
+            self.open.push(open);
         }
         self.dropped > before
     }
@@ -209,7 +224,7 @@ impl Readers {
 
     /// Returns the oldest reader, and the bytes that were written since it began.
     pub(super) fn oldest(&self) -> Option<(u64, DatabaseReader)> {
-        let oldest = self.open.iter().find(|open| open.reader.strong_count() > 0)?;
-        Some((self.written.bytes - oldest.began.bytes, oldest.purpose))
+        let oldest = self.open.iter().find(|open| open.is_open())?;
+        Some((self.written - oldest.began, oldest.purpose))
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! Calls go straight into the database, which stays whole. A copy goes into the [spool](super::spool) while there is a state to
 //! keep and room for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
-//! the room does not suffice even so, the transfer pauses.
+//! the room would not suffice even so, the transfer pauses and the old state stays.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
-use super::engine::Engine;
+use super::engine::{Engine, Survey};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
 use super::messages::{FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
 use super::spool::{COPY, Content, Spool, Verification};
@@ -25,6 +25,9 @@ impl Engine {
         let mut needs = self.at.calls;
         let have = match (&self.fetch.spool, &self.stamp.phase) {
             _ if self.fetch.pauses_for > 0 => ReceiverState::NoRoom,
+            _ if let Some(survey) = &self.fetch.survey => {
+                ReceiverState::Rows(survey.of, survey.after.clone())
+            }
             (Some(spool), _) if spool.completed_for.is_some() => {
                 // The source releases its view, and keeps the calls for later.
                 needs = spool.of.calls;
@@ -35,6 +38,7 @@ impl Engine {
                 Content::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
             },
             (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.stamp.head, after.clone()),
+            (None, Phase::Whole) if self.fetch.wants_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
             (None, Phase::Whole) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
                 ReceiverState::Whole(self.stamp.head)
@@ -74,9 +78,12 @@ impl Engine {
 
     /// Makes the calls up to the node's revision. Later ones come through the log.
     fn receive_calls(&mut self, after: Revision, calls: Vec<Call>, length: u64) -> DatabaseResult<bool> {
-        if (&self.stamp.phase, self.stamp.head) != (&Phase::Whole, after)
-            || !self.has_room(length, self.space.reusable)
-        {
+        if (&self.stamp.phase, self.stamp.head) != (&Phase::Whole, after) {
+            return Ok(false);
+        }
+        if !self.has_room(length, self.space.reusable) {
+            // Later calls may delete what these write.
+            self.fetch.wants_copy = true;
             return Ok(false);
         }
         if !self.is_trusted {
@@ -98,6 +105,7 @@ impl Engine {
         length: u64,
     ) -> DatabaseResult<bool> {
         if piece.after.is_none() {
+            self.fetch.survey = None;
             self.discard_spool()?;
             let has_state = self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0;
             if let Some(directory) =
@@ -106,6 +114,9 @@ impl Engine {
                 self.fetch.spool =
                     Some(Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?);
             }
+        }
+        if let Some(survey) = self.fetch.survey.take_if(|it| it.of == piece.of && it.after == piece.after) {
+            return Ok(self.survey(survey.bytes + length, piece));
         }
         let Some(spool) = &mut self.fetch.spool else {
             // The first piece releases the space of the old rows.
@@ -116,15 +127,24 @@ impl Engine {
             return Ok(false);
         }
         // The database needs room to grow by the same rows.
-        if !self.space.can_spare(spool.end.offset + length) {
-            self.fetch.is_in_place = true;
+        let bytes = spool.end.offset + length;
+        if !self.space.can_spare(bytes) {
             self.discard_spool()?;
-            return Ok(true);
+            return Ok(self.survey(bytes, piece));
         }
         spool.append_rows(self.space.directory()?, piece)?;
         spool.completed_for = piece.is_last.then_some(self.at);
         spool.save(self.space.directory()?)?;
         Ok(true)
+    }
+
+    /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
+    fn survey(&mut self, bytes: u64, piece: &RowsPiece) -> bool {
+        let fits = self.has_room(bytes, self.stamp.size + self.stamp.journal_bytes + self.space.reusable);
+        self.fetch.is_in_place = fits && piece.is_last;
+        self.fetch.survey =
+            (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes });
+        fits
     }
 
     /// Writes rows into the database, if they begin a copy or continue the present one.
@@ -136,6 +156,8 @@ impl Engine {
     ) -> DatabaseResult<bool> {
         let has_reached = matches!(&self.stamp.phase, Phase::Copying { after, .. } if *after == piece.after);
         if piece.after.is_none() {
+            self.fetch.wants_copy = false;
+            self.fetch.is_in_place = false;
             self.begin_copy(piece.of, version, source)?;
             self.write_anchor()?;
         } else if self.stamp.head != piece.of || !has_reached {
@@ -177,6 +199,7 @@ impl Engine {
         self.space.measure();
         self.fetch.missing_bytes = self.space.shortfall(bytes, freed);
         if self.fetch.missing_bytes.is_some() {
+            self.fetch.wants_copy = false;
             self.fetch.last_pause = (2 * self.fetch.last_pause).clamp(2, PAUSE_TICKS_MAX);
             self.fetch.pauses_for = self.fetch.last_pause;
         }
@@ -234,6 +257,7 @@ impl Engine {
         }
         let (directory, database) = (self.space.directory()?, self.database.as_mut().ok_or("it is closed")?);
         database.install_file(&ReceivedFile::new(COPY, &|to| directory.rename(COPY, to)))?;
+        self.fetch.wants_copy = false;
         self.load()?;
         if (self.stamp.head, &self.stamp.phase) != (expected, &Phase::Whole) {
             return Err(

@@ -25,11 +25,13 @@ const BALLAST: &str = "state.reserve";
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
 const BALLAST_BELOW: u64 = 256;
+/// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
+const HELD_BACK_MAX: u64 = 16;
 
-/// Returns the disk space that a command of this length is assumed to take: in the log, the journal, the rows and the
-/// engine's write-ahead log, and for the pages that it rewrites.
-pub(crate) fn disk_cost(length: usize) -> u64 {
-    4 * to_u64(length) + 16 * 1024
+/// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
+/// write-ahead log, and a share of the reserve, because even a short one can write many pages.
+pub(crate) fn disk_cost(length: usize, reserve: u64) -> u64 {
+    4 * to_u64(length) + reserve / 64
 }
 
 /// The directory of a database, and its free space when that was last measured.
@@ -41,6 +43,8 @@ pub(super) struct Space {
     free: Option<u64>,
     /// Unused bytes inside the database's files. They are measured only while space is short.
     pub(super) reusable: u64,
+    /// Space that the commits since the last sync may yet take.
+    pub(super) unsynced: u64,
     is_full: bool,
 }
 
@@ -52,6 +56,7 @@ impl Space {
             reserve: RESERVE_BYTES,
             free: None,
             reusable: 0,
+            unsynced: 0,
             is_full: false,
         }
     }
@@ -69,8 +74,18 @@ impl Space {
     }
 
     /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
-    fn room(&self) -> Option<u64> {
+    pub(super) fn room(&self) -> Option<u64> {
         self.free.map(|free| if free < self.reserve / 4 { free } else { free.saturating_add(self.reusable) })
+    }
+
+    pub(super) fn note_write(&mut self, length: usize) {
+        let most = self.reserve.saturating_mul(HELD_BACK_MAX);
+        self.unsynced = self.unsynced.saturating_add(disk_cost(length, self.reserve)).min(most);
+    }
+
+    /// Returns whether the disk may fill unnoticed, because an engine can keep pages in memory until a sync.
+    pub(super) fn needs_sync(&self) -> bool {
+        self.unsynced >= self.reserve / 8 && self.is_short(self.unsynced.saturating_mul(2))
     }
 
     /// Returns whether the journal must shrink.
@@ -102,8 +117,8 @@ impl Space {
     }
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
-    pub(super) fn window(&self, unsynced: u64) -> Option<u64> {
-        self.free.map(|_| (self.headroom().saturating_sub(unsynced) / 2).max(self.reserve / 16).max(1))
+    pub(super) fn window(&self) -> Option<u64> {
+        self.free.map(|_| (self.headroom().saturating_sub(self.unsynced) / 2).max(self.reserve / 16).max(1))
     }
 
     fn headroom(&self) -> u64 {

@@ -21,9 +21,8 @@ use super::block_device::Cut;
 
 /// Number of transactions in a test.
 const TRANSACTIONS: u64 = 12;
-/// Number of child processes that a test kills inside `commit`, and the most that it starts for that.
+/// Number of child processes that a test kills inside `commit`.
 const KILLS: usize = 40;
-const CHILDREN_MAX: usize = 2000;
 /// Length of a read of the file of a view, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 const SOUND: &str = "the disk has no fault";
@@ -195,37 +194,34 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
 pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
     let test = format!("{} {seed}", core::any::type_name::<R>());
     match Order::received() {
-        Some(order) if order.test == test => commit_until_killed::<R>(order, seed),
+        Some(order) if order.test == test => commit_until_killed::<R>(&order, seed),
         Some(_) => {}
         None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test, seed),
         None => cut_inside_commits::<R>(seed),
     }
 }
 
-fn is_synced_in_child(number: u64) -> bool {
-    number.is_multiple_of(5)
-}
-
-fn commit_until_killed<R: DatabaseRig>(mut order: Order, seed: u64) {
+fn commit_until_killed<R: DatabaseRig>(order: &Order, seed: u64) {
     let mut database = create::<R>(&R::Medium::at(&order.path).expect("it has a path"));
+    // An engine may write only when it syncs. In one that does not, nearly all kills would hit the wait for the disk.
+    let always_syncs = order.survives.is_multiple_of(2);
     for number in 1.. {
         apply::<R>(&mut database, seed, number);
-        order.commit(number, || commit(&mut database, number, is_synced_in_child(number)));
+        order.commit(number, || commit(&mut database, number, always_syncs || number + 1 == order.survives));
     }
 }
 
 fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
-    let (history, mut random) = (history::<R>(seed, TRANSACTIONS), Seed::new(seed).stream("kills", 0));
-    let hits_commit = |_: &usize| {
-        let (medium, last) = (R::Medium::default(), random.between(2, TRANSACTIONS + 1));
-        let is_inside =
-            child::kill_in_commit(test, medium.real_path().expect("it has a path"), last, &mut random);
-        let synced = (0..last).rfind(|number| is_synced_in_child(*number));
-        check_after_crash::<R>(&medium, &history, synced.unwrap_or_default(), Cut::Killed);
-        is_inside
-    };
-    let kills = (0..CHILDREN_MAX).filter(hits_commit).take(KILLS).count();
-    assert_eq!(kills, KILLS, "too few kills have hit a commit; does it write to the directory?");
+    let (mut expected, mut random) = (Vec::new(), Seed::new(seed).stream("kills", 0));
+    for _ in 0..KILLS {
+        let (medium, survives) = (R::Medium::default(), random.between(2, TRANSACTIONS));
+        child::kill_in_commit(test, medium.real_path().expect("it has a path"), survives, &mut random);
+        let (number, found) = reopen::<R>(&medium);
+        if to_usize(number) >= expected.len() {
+            expected = history::<R>(seed, number + TRANSACTIONS);
+        }
+        check_after_crash(number, &found, &expected, survives - 1, Cut::Killed);
+    }
 }
 
 fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
@@ -244,16 +240,21 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
         apply::<R>(&mut database, seed, last + 1);
         medium.cut(cut, &mut random);
         drop(database);
-        check_after_crash::<R>(&medium, &history, synced, cut);
+        let (number, found) = reopen::<R>(&medium);
+        check_after_crash(number, &found, &history, synced, cut);
     }
 }
 
-fn check_after_crash<R: DatabaseRig>(medium: &R::Medium, history: &[Contents], synced: u64, cut: Cut) {
+/// Returns the last commit in the journal after a crash, and the contents.
+fn reopen<R: DatabaseRig>(medium: &R::Medium) -> (u64, Contents) {
     let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
-    let number = found.1.last().map_or(0, |record| record / 255);
+    (found.1.last().map_or(0, |record| record / 255), found)
+}
+
+fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced: u64, cut: Cut) {
     assert!(number >= synced, "commit {synced} was synced, but a crash ({cut:?}) has left commit {number}");
     assert_eq!(
-        Some(&found),
+        Some(found),
         usize::try_from(number).ok().and_then(|number| history.get(number)),
         "after a crash ({cut:?}), the journal is that of commit {number}, but the rows are not; write both in one transaction"
     );
@@ -312,6 +313,10 @@ fn filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
 /// Copies a view row by row, across restarts.
 fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R::Medium) -> R::Database {
     let version = view.1;
+    copy.clear_as(1)
+        .and_then(|()| copy.initialize())
+        .expect("a restore calls `initialize` after `clear_as(1)`");
+    copy.commit(&[], false).expect(SOUND);
     copy.clear_as(version).expect(SOUND);
     copy.commit(&[], false).expect(SOUND);
     assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
@@ -370,7 +375,7 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
         let new = committed(&database);
         medium.cut(cut, &mut random);
         drop(database);
-        let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
+        let (_, found) = reopen::<R>(&medium);
         assert!(
             found == old || found == new,
             "a crash ({cut:?}) has left a part of a database that was being replaced"

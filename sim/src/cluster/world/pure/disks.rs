@@ -58,6 +58,13 @@ impl<A: Application> World<A> {
         let is_late = is_late && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
         host.faults_at_write = before;
+        if (batch.snapshot.is_some() || batch.compact.is_some())
+            && let Some(segment) = host.disk.current_segment()
+        {
+            // This write may begin one more.
+            let used = (segment + 1).saturating_sub(core::mem::replace(&mut host.compacted_in, segment));
+            host.segments_per_snapshot = host.segments_per_snapshot.max(used);
+        }
         match &mut host.process {
             Some(process) if process.node().is_none() => process.is_writing = true,
             Some(_) | None => host.disk.submit(batch, is_late),
@@ -249,6 +256,7 @@ impl<A: Application> World<A> {
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
                 segment: SEGMENT_BYTES,
+                segments_per_snapshot: state.segments_per_snapshot,
             };
             self.checkers.measure_log(id, usage);
         }

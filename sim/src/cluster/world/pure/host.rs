@@ -64,6 +64,9 @@ pub(super) struct Host<M> {
     pub(super) drifting: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) images: BTreeMap<usize, Image>,
+    /// The segment in which the log was last compacted, and the most that it has used between two compactions.
+    pub(super) compacted_in: u64,
+    pub(super) segments_per_snapshot: u64,
     /// An old copy of the database.
     pub(super) old_database: DatabaseImage,
 }
@@ -95,6 +98,8 @@ impl<M: StateMachine> Host<M> {
             slow: None,
             drifting: None,
             images: BTreeMap::new(),
+            compacted_in: 0,
+            segments_per_snapshot: 0,
             old_database: DatabaseImage::default(),
         }
     }
@@ -130,6 +135,8 @@ impl<M: StateMachine> Host<M> {
             slow: self.slow,
             drifting: self.drifting,
             images: self.images.clone(),
+            compacted_in: self.compacted_in,
+            segments_per_snapshot: self.segments_per_snapshot,
             old_database: self.old_database.clone(),
         })
     }

@@ -1,8 +1,16 @@
 //! Clusters in one thread whose state is in the example store, on redb.
 
-#[path = "../../examples/disk_store/store.rs"]
+mod probe;
+mod readers;
+mod space;
+#[path = "../../../examples/disk_store/store.rs"]
 mod store;
+mod survivors;
+mod typed;
+mod voters;
 
+use std::path::PathBuf;
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +27,7 @@ use rivven_cluster::state_machine::{Database as _, DatabaseError, StateGap, Stor
 use rivven_cluster::wire::codec;
 use tempfile::TempDir;
 
+use self::probe::{Controls, Probe, SCHEMA, Settings, SharedDisk};
 use self::store::{Command, Store};
 use crate::cluster::{Cluster, id};
 
@@ -26,11 +35,18 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Rate of a transfer in bytes per second, and the size of a value.
 const RATE: u64 = 20_000;
 const VALUE_BYTES: usize = 1000;
+const LARGE: usize = 16 * VALUE_BYTES;
+/// Reserve on the disk of a database, in bytes.
+const RESERVE: u64 = 1024 * 1024;
+/// The key that an absent voter has, and the last of those that it has missed.
+const EARLY: u64 = 100;
+const LATE: u64 = 29;
 
 struct Nodes {
     cluster: Cluster<Stored>,
     folder: TempDir,
     journal_bytes: u64,
+    controls: [Controls; 3],
 }
 
 fn store(folder: &TempDir, name: &str) -> Store {
@@ -39,6 +55,36 @@ fn store(folder: &TempDir, name: &str) -> Store {
 
 impl Nodes {
     fn form(count: u64, journal_bytes: u64) -> Nodes {
+        Nodes::form_with(count, journal_bytes, None)
+    }
+
+    fn with_directories(journal_bytes: u64) -> Nodes {
+        Nodes::form_with(3, journal_bytes, Some(100 * RESERVE))
+    }
+
+    /// Returns a cluster, and its first follower. That is stopped, and has missed the keys up to `LATE`, which are in a snapshot.
+    fn with_absent_voter(journal_bytes: u64) -> (Nodes, u64) {
+        let mut nodes = Nodes::with_directories(journal_bytes);
+        nodes.put(EARLY, 10);
+        let [absent, _] = nodes.followers();
+        drop(nodes.cluster.stop(absent));
+        for key in 0..=LATE {
+            nodes.put(key, LARGE);
+        }
+        nodes.cluster.ask(nodes.cluster.leader(), Caller::Operator, Request::snapshot());
+        (nodes, absent)
+    }
+
+    /// Returns that cluster when the follower has fetched about a fifth of those keys.
+    fn with_fetching_voter(journal_bytes: u64) -> (Nodes, u64) {
+        let (mut nodes, fetching) = Nodes::with_absent_voter(journal_bytes);
+        nodes.start(fetching, &fetching.to_string()).unwrap();
+        nodes.cluster.pass(5 * SECOND);
+        assert!(nodes.fetched(fetching) > Some(0));
+        (nodes, fetching)
+    }
+
+    fn form_with(count: u64, journal_bytes: u64, free_bytes: Option<u64>) -> Nodes {
         let limits = Limits {
             snapshot_entries: 10,
             retained_entries: 0,
@@ -49,17 +95,61 @@ impl Nodes {
             cluster: Cluster::new(count, limits, ()),
             folder: TempDir::new().unwrap(),
             journal_bytes,
+            controls: Default::default(),
         };
         for node in 1..=count {
+            nodes.settings(node).free_bytes = free_bytes;
             nodes.start(node, &node.to_string()).unwrap();
         }
         nodes.cluster.pass(10 * SECOND);
         nodes
     }
 
+    fn controls(&self, node: u64) -> &Controls {
+        &self.controls[usize::try_from(node).unwrap() - 1]
+    }
+
+    fn settings(&self, node: u64) -> MutexGuard<'_, Settings> {
+        self.controls(node).lock()
+    }
+
+    fn set_free(&mut self, node: u64, bytes: u64) {
+        self.settings(node).free_bytes = Some(bytes);
+        self.cluster.pass(5 * SECOND);
+    }
+
+    fn reports(&self, node: u64, kind: &str) -> bool {
+        self.cluster.nodes[&node].health().problems.iter().any(|problem| problem.kind() == kind)
+    }
+
+    fn directory(&self, database: &str) -> PathBuf {
+        self.folder.path().join(format!("beside {database}"))
+    }
+
+    fn open(&self, node: u64, database: &str) -> Result<Stored, DatabaseError> {
+        let mut stored = Stored::open(Probe(store(&self.folder, database), self.controls(node).clone()))?;
+        if self.settings(node).free_bytes.is_some() {
+            let folder = SystemFolder::claim(&self.directory(database)).unwrap();
+            stored = stored.folder(SharedDisk(folder, self.controls(node).clone()));
+        }
+        Ok(stored.journal_bytes(self.journal_bytes).transfer_rate(RATE).reserve_bytes(RESERVE))
+    }
+
+    /// Restarts all nodes with version 2, and takes a snapshot under it.
+    fn upgrade(&mut self) {
+        for node in 1..=3 {
+            drop(self.cluster.stop(node));
+            self.settings(node).upgrades = 1;
+            self.start(node, &node.to_string()).unwrap();
+        }
+        self.cluster.pass(10 * SECOND);
+        assert_eq!(self.length_at(self.cluster.leader(), SCHEMA), Ok(2));
+        self.cluster.ask(self.cluster.leader(), Caller::Operator, Request::snapshot());
+        self.cluster.pass(3 * SECOND);
+    }
+
     fn start(&mut self, node: u64, database: &str) -> Result<(), StartError> {
-        let stored = Stored::open(store(&self.folder, database))?;
-        self.cluster.start(node, stored.journal_bytes(self.journal_bytes).transfer_rate(RATE))?;
+        self.cluster.start(node, self.open(node, database)?)?;
         self.cluster.nodes.get_mut(&node).unwrap().offload();
         Ok(())
     }
@@ -69,10 +159,14 @@ impl Nodes {
         [leader % 3 + 1, (leader + 1) % 3 + 1]
     }
 
-    fn put(&mut self, key: u64, bytes: usize) {
+    fn try_put(&mut self, key: u64, bytes: usize) -> Reply {
         let put = Command::Put(key.to_string().into(), vec![7; bytes].into());
         let put = Request::Propose(Proposal::Command(codec::encode(&put).into()));
-        let reply = self.cluster.ask(self.cluster.leader(), Caller::Client, put);
+        self.cluster.ask(self.cluster.leader(), Caller::Client, put)
+    }
+
+    fn put(&mut self, key: u64, bytes: usize) {
+        let reply = self.try_put(key, bytes);
         assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
     }
 
@@ -268,6 +362,17 @@ fn empty_database_gets_the_rows_and_not_their_history() {
     assert!(nodes.sent() < 2000, "{} bytes", nodes.sent());
 }
 
+#[test]
+fn copy_names_the_version_of_its_rows() {
+    let mut nodes = Nodes::form(3, 0);
+    nodes.upgrade();
+    let [follower, _] = nodes.followers();
+    drop(nodes.cluster.stop(follower));
+    nodes.start(follower, "empty").unwrap();
+    nodes.cluster.pass(10 * SECOND);
+    assert_eq!(nodes.settings(follower).cleared_as, Some(2));
+}
+
 /// Flips a bit in the first or the last record of a journal.
 fn corrupt(nodes: &Nodes, database: &str, is_last: bool) {
     let mut store = store(&nodes.folder, database);
@@ -378,7 +483,7 @@ fn backup_of_format_2_is_restored_and_needs_its_database() {
     let open = || {
         SegmentStorage::open(SystemFolder::claim(&folder.path().join("data")).unwrap(), &owner, 1).unwrap()
     };
-    let backup = || Backup::open(&include_bytes!("../released/disk-store.backup")[..], &owner).unwrap();
+    let backup = || Backup::open(&include_bytes!("../../released/disk-store.backup")[..], &owner).unwrap();
     assert!(matches!(backup().restore(&mut open()), Err(BackupError::NeedsDatabase)));
     let mut stored = Stored::open(store(&folder, "1")).unwrap();
     backup().with_database(&stored).restore(&mut open()).unwrap();
@@ -386,7 +491,12 @@ fn backup_of_format_2_is_restored_and_needs_its_database() {
     let durable = open().recover().unwrap();
     assert_eq!(verify_database(&durable, &mut stored).unwrap(), 13);
     drop(stored);
-    let mut nodes = Nodes { cluster: Cluster::new(1, Limits::default(), ()), folder, journal_bytes: 0 };
+    let mut nodes = Nodes {
+        cluster: Cluster::new(1, Limits::default(), ()),
+        folder,
+        journal_bytes: 0,
+        controls: Default::default(),
+    };
     nodes.cluster.disk(1).durable = durable;
     nodes.start(1, "1").unwrap();
     nodes.cluster.pass(5 * SECOND);

@@ -1,0 +1,63 @@
+//! What a node gives up as the disk of its database fills.
+
+use rivven_cluster::node::{Rejection, Reply};
+
+use super::{EARLY, LARGE, LATE, Nodes, RESERVE, SECOND};
+
+#[test]
+fn growth_is_rejected_while_the_voters_with_room_are_no_quorum() {
+    let mut nodes = Nodes::with_directories(0);
+    let [first, second] = nodes.followers();
+    nodes.set_free(first, RESERVE - 1);
+    assert!(nodes.reports(first, "database_full"));
+    nodes.put(1, LARGE);
+    nodes.set_free(second, RESERVE - 1);
+    assert_eq!(nodes.try_put(2, LARGE), Reply::Rejected(Rejection::DiskFull));
+    nodes.put(1, 0);
+    nodes.set_free(second, 2 * RESERVE);
+    nodes.put(2, LARGE);
+}
+
+#[test]
+fn journal_and_then_the_ballast_are_given_up() {
+    let mut nodes = Nodes::with_directories(u64::MAX);
+    for key in 0..30 {
+        nodes.put(key, LARGE);
+    }
+    let ballast = nodes.directory("1").join("state.reserve");
+    for (free, has_journal, has_ballast) in
+        [(4, true, true), (2, false, true), (0, false, false), (4, false, true)]
+    {
+        nodes.set_free(1, free * RESERVE);
+        let journal = nodes.cluster.nodes[&1].health().database.unwrap().journal_bytes;
+        assert_eq!(
+            (journal > 20 * LARGE as u64, ballast.exists()),
+            (has_journal, has_ballast),
+            "{free} reserves"
+        );
+    }
+}
+
+#[test]
+fn transfer_waits_for_room_and_needs_none_for_a_second_state() {
+    let (mut nodes, fetching) = Nodes::with_fetching_voter(0);
+    nodes.set_free(fetching, RESERVE / 8);
+    assert!(nodes.reports(fetching, "no_room_for_state"));
+    assert_eq!(nodes.settings(fetching).cleared_as, None, "the old state stays");
+    nodes.set_free(fetching, RESERVE + RESERVE / 2);
+    nodes.cluster.pass(120 * SECOND);
+    assert_eq!(nodes.length_at(fetching, LATE), Ok(LARGE));
+    assert!(!nodes.reports(fetching, "no_room_for_state"));
+}
+
+#[test]
+fn node_without_room_for_the_missed_commands_gets_the_smaller_state() {
+    let (mut nodes, fetching) = Nodes::with_absent_voter(u64::MAX);
+    for key in 0..=LATE {
+        nodes.put(key, 0);
+    }
+    nodes.settings(fetching).free_bytes = Some(RESERVE / 4 + 5000);
+    nodes.start(fetching, &fetching.to_string()).unwrap();
+    nodes.cluster.pass(30 * SECOND);
+    assert_eq!(nodes.length_at(fetching, EARLY), Ok(10));
+}
