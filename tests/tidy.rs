@@ -511,6 +511,8 @@ fn ci_runs_every_target_of_the_full_tier() {
     for directory in ["examples", "sim/examples"] {
         sources(&root().join(directory), &mut examples);
     }
+    // That package has a stage of its own.
+    examples.retain(|path| !path.starts_with(root().join("examples/sqlite")));
     for example in
         examples.iter().filter(|path| fs::read_to_string(path).expect("readable").contains("#[test]"))
     {

@@ -36,6 +36,7 @@ const USAGE: &str = "usage: disk_store DIR run | put KEY VALUE | add KEY N | get
 /// Opens the database. redb compares its checksums only on request.
 fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
     let path = directory.join("state.redb");
+    Stored::release_reserve(directory)?;
     let database = redb::Builder::new().set_cache_size(64 << 20).create(&path);
     let mut database = database.map_err(|error| format!("{}: {error}", path.display()))?;
     if checks && !database.check_integrity()? {

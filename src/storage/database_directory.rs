@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use crate::application::state_machine::Stored;
-use crate::application::state_machine::stored::Directory;
+use crate::application::state_machine::stored::{BALLAST, Directory};
 
 impl Stored {
     /// Names the directory of the database. No other node may use it.
@@ -16,6 +16,19 @@ impl Stored {
     #[must_use]
     pub fn directory(self, path: impl AsRef<Path>) -> Stored {
         self.folder(SystemFolder::of_others(path.as_ref()))
+    }
+
+    /// Deletes the file `state.reserve` in a [directory](Stored::directory) if the disk has less free space than that.
+    ///
+    /// Call it before you open the engine, which may have to write in order to recover from a crash.
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system, with the path.
+    pub fn release_reserve(path: impl AsRef<Path>) -> io::Result<()> {
+        let directory = InFolder(SystemFolder::of_others(path.as_ref()));
+        let is_needed = directory.free_bytes() < directory.length(BALLAST)?;
+        if is_needed { directory.remove(BALLAST) } else { Ok(()) }
     }
 
     /// Sets the [directory](Stored::directory) on any file system, such as that of the simulator.

@@ -1,6 +1,8 @@
 //! What a node gives up as the disk of its database fills.
 
+use rivven_cluster::driver::{Folder as _, SystemFolder};
 use rivven_cluster::node::{Rejection, Reply};
+use rivven_cluster::state_machine::Stored;
 
 use super::{EARLY, LARGE, LATE, Nodes, RESERVE, SECOND};
 
@@ -60,4 +62,16 @@ fn node_without_room_for_the_missed_commands_gets_the_smaller_state() {
     nodes.start(fetching, &fetching.to_string()).unwrap();
     nodes.cluster.pass(30 * SECOND);
     assert_eq!(nodes.length_at(fetching, EARLY), Ok(10));
+}
+
+#[test]
+fn reserve_is_released_before_a_start_if_it_exceeds_the_free_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("state.reserve");
+    let free = SystemFolder::claim(directory.path()).unwrap().free_bytes().unwrap();
+    for (length, stays) in [(1, true), (free + (100 << 30), false)] {
+        std::fs::File::create(&path).unwrap().set_len(length).unwrap();
+        Stored::release_reserve(directory.path()).unwrap();
+        assert_eq!(path.exists(), stays);
+    }
 }

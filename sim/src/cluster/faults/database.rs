@@ -8,7 +8,7 @@ use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{OnDisk, Program};
 use crate::cluster::scenario::kind::Kind;
 use crate::cluster::scenario::shape::Shape;
-use crate::kit::faults::{Fault, FaultKind, Substitute, Window};
+use crate::kit::faults::{Fault, FaultKind, Substitute, Transition, Victim, Window};
 use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
@@ -36,6 +36,7 @@ pub fn add_database(
         transfer_rate: *pick(stream, &[20_000, 1 << 30]),
         capacity: CAPACITY,
         fills: false,
+        burst_at: 0,
         copies_file: false,
     });
     shape.offloads = true;
@@ -88,6 +89,10 @@ pub fn add_scarcity(
         shape.snapshot_part_bytes = 16 * 1024;
     }
     shape.on_disk = Some(limits);
+    // Faults with higher IDs need a calm cluster.
+    if kind == Kind::Short && limits.journal_bytes == 0 && faults.iter().all(|window| window.id < 1000) {
+        Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
+    }
     let is_loss = |window: &&Window| matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore);
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
         faults.iter().find(is_loss)
@@ -97,13 +102,58 @@ pub fn add_scarcity(
 }
 
 impl Plan<'_> {
-    /// Cuts a node off until shortly before a time, so that it probably fetches its state then. Returns when it is back.
-    pub(super) fn fetch_at(&mut self, node: u64, at: u64) -> u64 {
-        self.shape.snapshot_entries = *pick(self.stream, &[1, 2, 5]);
-        self.shape.retained_entries = 0;
-        self.shape.snapshot_part_bytes = 100;
+    /// Cuts a node off in the middle of a fetch, for as long as the faults last.
+    fn stall_fetch(&mut self) {
+        let (node, at) = (self.stream.between(1, self.shape.nodes + 1), 4500);
+        if self.shape.nodes >= 3 && at < self.shape.faults_until {
+            self.fetch_at(node, at);
+            self.add(at, self.shape.faults_until, Fault::Isolation { node });
+        }
+    }
+
+    /// Cuts a node off until shortly before a time, so that it probably fetches its state then.
+    fn fetch_at(&mut self, node: u64, at: u64) {
+        self.need_transfers(at - 1500);
+        if self.shape.on_disk.is_some_and(|limits| !limits.fills) {
+            self.shape.snapshot_part_bytes = 100;
+        }
         let returns = at - self.stream.between(50, 500);
         self.add(returns - 2500, returns, Fault::Isolation { node });
-        returns
+    }
+
+    /// Ensures that a node which misses a burst of commands has to fetch them.
+    fn need_transfers(&mut self, burst_at: u64) {
+        self.shape.snapshot_entries = 1;
+        self.shape.retained_entries = 0;
+        self.shape.on_disk = self.shape.on_disk.map(|limits| OnDisk { burst_at, ..limits });
+    }
+
+    /// Loses a minority with the leader for good. Of the other nodes, one is fetching its state, and the rest have not heard
+    /// that their last entries are committed.
+    pub(super) fn lose_leader_during_fetch(&mut self, begins: u64) {
+        let (leader, fetching) = (1, self.shape.nodes / 2 + 1);
+        let [cut_at, returns, lost_at] = [1500, 4000, 5500].map(|after| begins + after);
+        self.need_all_nodes();
+        self.need_transfers(begins);
+        self.shape.extend_faults(2500);
+        self.shape.snapshot_part_bytes = 16 * 1024;
+        self.shape.has_priorities = false;
+        for at in [begins - 1500, begins - 500] {
+            self.add(at, at + 900, Fault::HandOver { node: leader });
+        }
+        self.add(begins + 500, returns, Fault::Isolation { node: fetching });
+        for step in 0..3 {
+            let strike = Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };
+            self.add(returns, lost_at, strike);
+        }
+        for node in fetching + 1..=self.shape.nodes {
+            self.add(cut_at, lost_at, Fault::OneWay { from: leader, to: node });
+            self.add(cut_at + 100, lost_at, Fault::Isolation { node });
+        }
+        for node in leader..fetching {
+            // A kill may wait for a write.
+            self.add(lost_at, lost_at + 1000, Fault::Isolation { node });
+            self.add(lost_at, self.shape.quorum_until, Fault::Restart { node });
+        }
     }
 }

@@ -63,8 +63,8 @@ fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults:
     plan.shape.extend_faults(IN_EFFECT);
     plan.shape.extend_quorum(plan.shape.service_bound() + JUDGED);
     plan.shape.pace = *pick(plan.stream, &[1, 4, 4, 4, 4, 4]);
-    if plan.shape.on_disk.is_some() && plan.shape.nodes <= 5 && damaged.is_empty() && plan.stream.chance(3, 4)
-    {
+    let is_odd = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
+    if plan.shape.on_disk.is_some() && is_odd && damaged.is_empty() && plan.stream.chance(3, 4) {
         return plan.lose_leader_during_fetch(begins);
     }
     // The diagnosis of an ailment is judged without other faults.
@@ -145,21 +145,6 @@ impl Plan<'_> {
         };
         self.add(begins, self.shape.quorum_until, fault);
         self.aim_at_leader(node, begins);
-    }
-
-    /// Loses as many nodes as the cluster can spare, the leader last. Of the others, one is fetching its state, and the rest have
-    /// just restarted without their latest commit index.
-    fn lose_leader_during_fetch(&mut self, begins: u64) {
-        self.need_all_nodes();
-        let (leader, fetching, lost_at) = (1, 2, begins + 3000);
-        self.add(begins - 1000, begins - 100, Fault::HandOver { node: leader });
-        let returns = self.fetch_at(fetching, lost_at);
-        self.add(lost_at, self.shape.quorum_until, Fault::Restart { node: leader });
-        let spare = to_u64(budget(self.shape, 0));
-        for node in fetching + 1..=self.shape.nodes {
-            let ends = if node < fetching + spare { self.shape.quorum_until } else { lost_at + 50 };
-            self.add(returns - 50, ends, Fault::Restart { node });
-        }
     }
 
     fn aim_at_leader(&mut self, node: u64, begins: u64) {

@@ -33,6 +33,9 @@ pub struct OnDisk {
     /// Whether clients fill that disk.
     #[serde(default)]
     pub fills: bool,
+    /// Time at which clients begin a burst of commands for the database, in milliseconds, or 0.
+    #[serde(default)]
+    pub burst_at: u64,
     /// Whether the database is copied as a file.
     #[serde(default)]
     pub copies_file: bool,

@@ -1,9 +1,12 @@
-//! A greedy client that fills the disks of the databases, and then follows the manual: it deletes its data.
+//! Greedy clients of the databases. They send bursts, or fill the disks and then follow the manual: they delete their data.
+
+use core::time::Duration;
 
 use rivven_cluster::Client;
 use rivven_cluster::client::ClientError;
 use rivven_cluster::kv::own_command;
 use rivven_cluster::node::{Caller, Rejection};
+use tokio::time::Instant;
 
 use super::default_app::{DISCARD, HOARD};
 use super::stage::{Actor, Phase, WorkloadEvent};
@@ -12,10 +15,13 @@ use crate::cluster::observe::coverage::Mark;
 
 /// Number of such clients in a run.
 pub(super) const COUNT: u64 = 6;
+/// Number of writes of each one with which they would overfill an empty disk.
+const WRITES_MAX: u32 = 60;
 /// Number of deletions, about a second apart, after which a healed cluster must have room.
 const DELETIONS_MAX: u32 = 8;
+const BURST: Duration = Duration::from_millis(2500);
 
-/// Writes for as long as the faults last. Afterwards, checks that a deletion makes room again.
+/// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion makes room again.
 pub(super) async fn fill_disks(actor: Actor) {
     let client = actor.open(Caller::Client);
     while actor.phase() == Phase::Faults {
@@ -28,6 +34,11 @@ pub(super) async fn fill_disks(actor: Actor) {
         }
         actor.pause(1, 10).await;
     }
+    for _ in 0..WRITES_MAX {
+        if actor.is_over() || is_full(&actor, &client).await {
+            break;
+        }
+    }
     for _ in 0..DELETIONS_MAX {
         discard(&actor, &client).await;
         actor.pause(1000, 1200).await;
@@ -37,6 +48,16 @@ pub(super) async fn fill_disks(actor: Actor) {
     }
     let what = "the disks of the databases stay full although their data is deleted";
     actor.report(WorkloadEvent::Violated(Rule::Resources, what.to_owned()));
+}
+
+/// Keeps commands in flight for a while, from a time in milliseconds on.
+pub(super) async fn send_burst(actor: Actor, at: u64) {
+    actor.pause(at, at + 1).await;
+    let (client, ends) = (actor.open(Caller::Client), Instant::now() + BURST);
+    while Instant::now() < ends {
+        let _ = actor.call(client.propose(own_command(DISCARD))).await;
+        actor.pause(1, 40).await;
+    }
 }
 
 async fn is_full(actor: &Actor, client: &Client) -> bool {

@@ -76,6 +76,11 @@ impl Programs {
                 all.push(Box::pin(hoarder::fill_disks(actor())));
             }
         }
+        if let Some(at) = app.burst_at() {
+            for _ in 0..hoarder::COUNT {
+                all.push(Box::pin(hoarder::send_burst(actor(), at)));
+            }
+        }
         if shape.blunders {
             all.push(Box::pin(blunders::commit(actor())));
         }

@@ -351,7 +351,12 @@ impl CheckedConsumer {
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
             Err(_) => {
                 self.due = None;
-                match self.consumer.skip_to_valid() {
+                let skipped = self.consumer.skip_to_valid();
+                if !matches!(skipped, Some(Discontinuity::Deleted { .. })) {
+                    // The offset may belong to a newer record now.
+                    self.seen = None;
+                }
+                match skipped {
                     Some(Discontinuity::Deleted { start, .. }) => {
                         actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }))
                     }

@@ -76,8 +76,8 @@ pub(super) struct Fetch {
     /// Whether the missing calls have not fitted, so that a copy is tried.
     pub(super) wants_copy: bool,
     pub(super) survey: Option<Survey>,
-    /// Whether the rows fit only in place of the old ones.
-    pub(super) is_in_place: bool,
+    /// The revision whose rows fit, but only in place of the old ones.
+    pub(super) in_place: Option<Revision>,
     /// Disk space that the last piece lacked.
     pub(super) missing_bytes: Option<u64>,
     /// Ticks that are left of the pause after that, and its whole length.

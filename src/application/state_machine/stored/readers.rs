@@ -19,7 +19,8 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
 
-const DROPPED: &str =
+/// The error of a reader that was dropped.
+pub(crate) const DROPPED: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
 
 /// The purpose for which a node reads its [`Database`](super::Database).

@@ -92,6 +92,12 @@ impl Engine {
         }
         for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
             self.append(call)?;
+            if self.space.needs_sync() {
+                self.commit(true)?;
+                if self.space.shortfall(0, self.space.reusable).is_some() {
+                    break;
+                }
+            }
         }
         self.commit(false)?;
         Ok(self.stamp.head != after)
@@ -109,7 +115,7 @@ impl Engine {
             self.discard_spool()?;
             let has_state = self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0;
             if let Some(directory) =
-                self.space.directory.as_deref().filter(|_| has_state && !self.fetch.is_in_place)
+                self.space.directory.as_deref().filter(|_| has_state && self.fetch.in_place != Some(piece.of))
             {
                 self.fetch.spool =
                     Some(Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?);
@@ -141,7 +147,7 @@ impl Engine {
     /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
     fn survey(&mut self, bytes: u64, piece: &RowsPiece) -> bool {
         let fits = self.has_room(bytes, self.stamp.size + self.stamp.journal_bytes + self.space.reusable);
-        self.fetch.is_in_place = fits && piece.is_last;
+        self.fetch.in_place = (fits && piece.is_last).then_some(piece.of);
         self.fetch.survey =
             (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes });
         fits
@@ -157,7 +163,6 @@ impl Engine {
         let has_reached = matches!(&self.stamp.phase, Phase::Copying { after, .. } if *after == piece.after);
         if piece.after.is_none() {
             self.fetch.wants_copy = false;
-            self.fetch.is_in_place = false;
             self.begin_copy(piece.of, version, source)?;
             self.write_anchor()?;
         } else if self.stamp.head != piece.of || !has_reached {

@@ -21,7 +21,7 @@ use crate::base::primitives::{to_u64, to_usize};
 /// Default reserve, in bytes.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// Name of the ballast, and the bytes by which it grows in one round.
-const BALLAST: &str = "state.reserve";
+pub(crate) const BALLAST: &str = "state.reserve";
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
 const BALLAST_BELOW: u64 = 256;

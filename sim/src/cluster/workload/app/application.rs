@@ -95,6 +95,12 @@ pub trait Application: Clone {
         false
     }
 
+    /// Returns the time at which clients begin a burst of commands for those databases, in milliseconds.
+    #[doc(hidden)]
+    fn burst_at(&self) -> Option<u64> {
+        None
+    }
+
     /// Creates the state machine of another application, with another name in its [`rules`](StateMachine::rules).
     ///
     /// The fault `wrong-program` starts a node with it. By default there is none, and that fault has no effect.

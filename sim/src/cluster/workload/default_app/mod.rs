@@ -105,6 +105,10 @@ impl Application for DefaultApp {
         self.on_disk.is_some_and(|limits| limits.fills)
     }
 
+    fn burst_at(&self) -> Option<u64> {
+        self.on_disk.map(|limits| limits.burst_at).filter(|at| *at > 0)
+    }
+
     fn impostor(&self) -> Option<Binary> {
         Some(Binary::Other(Typed::default()))
     }

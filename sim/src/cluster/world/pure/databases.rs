@@ -1,12 +1,15 @@
 //! The faults of a state on disk in the pure world.
 
+use rivven_cluster::driver::backup::{BackupError, verify_database};
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::Durable;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
 use super::process::Process;
 use crate::cluster::checkers::Rule;
+use crate::cluster::faults::damaged_nodes;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
@@ -42,6 +45,24 @@ impl<A: Application> World<A> {
         self.checkers.database_changed(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
         self.start_within(node, 10, 300);
+    }
+
+    /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
+    pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
+        let database = &self.hosts[super::place(node)].disk.database;
+        // Without room for two states, a node deletes the old one.
+        let is_promised = database.keeps_state && !database.may_be_corrupt && !self.app.has_hoarders();
+        if !is_promised || durable.snapshot.is_none() || !damaged_nodes(&self.scenario.faults).is_empty() {
+            return;
+        }
+        let mut copy = DatabaseDisk::default();
+        copy.replace(database.image());
+        if let Ok(mut machine) = copy.open(&self.app, release)
+            && let Err(BackupError::Database(error)) = verify_database(durable, &mut machine)
+        {
+            let what = format!("node {} could not continue alone: {error}", self.roster.id(node));
+            self.checkers.broken(Rule::Database, what);
+        }
     }
 
     /// Returns the database of a cluster with the same application and other commands.

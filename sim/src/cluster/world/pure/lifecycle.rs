@@ -61,6 +61,7 @@ impl<A: Application> World<A> {
         let config = self.roster.config(installed, features, self.names, gossips_at);
         let peers = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", node * 10_000 + number);
+        self.check_as_survivor(node, release, &durable);
         let machine = match self.new_machine(node, release) {
             Ok(machine) => machine,
             Err(error) => return self.cannot_open_database(node, &error),
@@ -252,7 +253,8 @@ impl<A: Application> World<A> {
             Halt::Removed => self.roster.retire(node),
             Halt::Superseded(_) => {
                 reachable!(self.marks, Superseded);
-                self.host(node).is_superseded = true;
+                // A disk that has failed may not have recorded it. The node must then stop again.
+                self.host(node).is_superseded = !self.host(node).has_failed;
             }
             Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
