@@ -33,7 +33,7 @@ fn journal_and_then_the_ballast_are_given_up() {
         nodes.set_free(1, free * RESERVE);
         let journal = nodes.cluster.nodes[&1].health().database.unwrap().journal_bytes;
         assert_eq!(
-            (journal > 20 * LARGE as u64, ballast.exists()),
+            (journal > 20 * u64::try_from(LARGE).unwrap(), ballast.exists()),
             (has_journal, has_ballast),
             "{free} reserves"
         );

@@ -111,5 +111,5 @@ fn damaged_copy_is_fetched_again() {
     std::fs::write(&path, copy).unwrap();
     nodes.cluster.pass(90 * SECOND);
     assert_eq!(nodes.length_at(fetching, LATE), Ok(LARGE));
-    assert!(nodes.sent() > 2 * LATE * LARGE as u64 && !path.exists());
+    assert!(nodes.sent() > 2 * LATE * u64::try_from(LARGE).unwrap() && !path.exists());
 }
