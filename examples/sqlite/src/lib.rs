@@ -1,0 +1,6 @@
+//! A replicated SQLite. The program, the simulator and the benchmark share this code.
+
+pub mod api;
+pub mod bank;
+mod sandbox;
+pub mod store;
