@@ -104,7 +104,9 @@ pub enum Rejection {
         member: NodeId,
     },
     /// The disk of the leader, or of a voter that it needs, is full, and the command would grow the state. Delete data, or free disk space.
-    #[error("a voter's disk is full, so the leader only accepts deletions; delete data, or free some space")]
+    #[error(
+        "the leader's disk is full, so it only accepts deletions; delete keys or topics, or free some space"
+    )]
     DiskFull,
     /// The state machine panicked on this query, with this message.
     ///
