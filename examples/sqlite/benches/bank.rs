@@ -20,7 +20,8 @@ use tokio::time::sleep;
 use self::cluster::{Cluster, Tellers, draw_transfer, fill};
 
 const TURN: Duration = Duration::from_secs(5);
-const SLOW_QUERY: Duration = Duration::from_secs(30);
+/// The time of the slow query is only estimated, and should exceed 30 s.
+const SLOW_QUERY: Duration = Duration::from_secs(36);
 
 /// Returns the transfers per second of one SQLite that syncs each of them. It has one writer at a time, so more clients would only wait.
 fn unreplicated() -> Result<f64> {

@@ -38,6 +38,8 @@ pub(crate) enum ExportResult {
     NotNow,
     /// The job has freed the export. No request waits for it.
     Dropped,
+    /// The node has taken the view away, because it retained too much. The client gets `Failed`, which all releases know.
+    Revoked,
 }
 
 /// The node that exports its state, and the extent of that state.
@@ -101,9 +103,10 @@ impl Export {
     /// Returns a fragment of about `bytes` bytes. A part has several only if one entry, row or call is larger.
     pub(in crate::node) fn read(&mut self, number: u64, bytes: usize) -> (ExportResult, Bytes) {
         if self.next == Some(number) {
-            let fragment = self
-                .next_fragment(bytes)
-                .unwrap_or_else(|error| (ExportResult::Failed, error.message.into()));
+            let fragment = self.next_fragment(bytes).unwrap_or_else(|error| {
+                let is_revoked = self.database.as_ref().is_some_and(Archive::is_dropped);
+                (if is_revoked { ExportResult::Revoked } else { ExportResult::Failed }, error.message.into())
+            });
             self.next = Some(number + 1);
             self.last = Some(fragment);
         }

@@ -118,6 +118,7 @@ impl Exports {
                 }
             },
             ExportResult::NotNow | ExportResult::Dropped => cx.refuse_request(id, Rejection::Busy),
+            ExportResult::Revoked => answer(cx, id, key, ExportResult::Failed, data),
             ExportResult::Fragment { .. }
             | ExportResult::Complete
             | ExportResult::Released

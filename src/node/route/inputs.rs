@@ -1,6 +1,5 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
-use crate::application::state_machine::stored::DROPPED;
 use crate::application::state_machine::{DatabaseReader, StateMachine};
 use crate::base::id::WriteId;
 use crate::node::backup::data::ExportResult;
@@ -84,7 +83,7 @@ impl<S: StateMachine> Node<S> {
                 state.exports.handle_result(cx, key, result, &data);
                 if result == ExportResult::Complete {
                     cx.database.note_success(DatabaseReader::Backup);
-                } else if result == ExportResult::Failed && data != DROPPED {
+                } else if result == ExportResult::Failed {
                     self.handle_unreadable_database(
                         DatabaseReader::Backup,
                         String::from_utf8_lossy(&data).into_owned(),

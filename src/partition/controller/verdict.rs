@@ -140,10 +140,7 @@ impl Controller {
         if sender.beat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
             return Verdict::Away;
         }
-        if sender.beat.applied.value() < record.epoch.value() {
-            return Verdict::Behind;
-        }
-        if watch.speed.lacks_state {
+        if sender.beat.applied.value() < record.epoch.value() || watch.speed.lacks_state {
             return Verdict::Behind;
         }
         // The time since the last heartbeat does not count.
@@ -180,6 +177,7 @@ impl Controller {
             return Verdict::Fence(FenceReason::Silent);
         }
         if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + longest <= now) {
+            // Released clients decode the metadata, and would fail on a reason of its own.
             return Verdict::Fence(FenceReason::New);
         }
         let until = if life == Some(Life::Dead) { delay } else { longest };

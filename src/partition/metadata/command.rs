@@ -286,7 +286,7 @@ pub enum FenceReason {
     /// An operator requested it.
     #[error("an operator requested it")]
     Operator,
-    /// The node sent its heartbeats timed out, regardless of its state in SWIM.
+    /// The node's heartbeats timed out, regardless of its state in SWIM.
     #[error("its heartbeats timed out")]
     Silent,
 }

@@ -243,7 +243,7 @@ impl<R: Read> Backup<R> {
         storage.recover()?;
         let database = self.database.clone();
         if let Some(database) = database.as_ref().filter(|_| !self.reader.format.has_database) {
-            database.reset().map_err(DatabaseError::from)?;
+            database.reset()?;
         }
         let (mut restorer, durable) = (database.map(|database| database.restorer()), self.durable());
         let import = |part: &[u8]| {

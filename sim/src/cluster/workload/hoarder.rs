@@ -55,6 +55,7 @@ pub(super) async fn send_burst(actor: Actor, at: u64) {
     actor.pause(at, at + 1).await;
     let (client, ends) = (actor.open(Caller::Client), Instant::now() + BURST);
     while Instant::now() < ends {
+        // The call judges its error, and the command has no answer.
         let _ = actor.call(client.propose(own_command(DISCARD))).await;
         actor.pause(1, 40).await;
     }

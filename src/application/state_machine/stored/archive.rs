@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::database::{CopyMethod, DatabaseResult};
 use super::engine::{Engine, attempt};
+use super::error::DatabaseError;
 use super::handle::DatabaseHandle;
 use super::import::ImportPhase;
 use super::journal::{self, Phase, Record, Revision, Stamp, length_of, seal, unseal};
@@ -61,6 +62,11 @@ impl Archive {
     /// Reads the next part, with about `bytes` bytes of rows. Returns `None` at the end.
     pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, CallError> {
         Ok(attempt(|| self.read_part(bytes))?.map(|part| seal(&part).into()))
+    }
+
+    /// Returns whether the node has taken the view away, so that an error is not the database's.
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.reader.is_dropped()
     }
 
     fn read_part(&mut self, bytes: usize) -> DatabaseResult<Option<Part>> {
@@ -254,8 +260,9 @@ impl DatabaseHandle {
     }
 
     /// Replaces everything by the initial data and the importer's state, for a backup from before the state was on disk.
-    pub(crate) fn reset(&self) -> Result<(), CallError> {
-        self.with(|engine| {
+    pub(crate) fn reset(&self) -> Result<(), DatabaseError> {
+        let is_import = self.lock().import_phase == ImportPhase::Loaded;
+        let reset = self.with(|engine| {
             engine.discard_spool()?;
             if engine.method == CopyMethod::Rows {
                 engine.begin_copy(Revision::default(), 1, None)?;
@@ -270,12 +277,11 @@ impl DatabaseHandle {
                 if version > 1 {
                     database.raised(&Context { version, ..Context::new(engine.at.index, 1) })?;
                 }
-                importer
-                    .import(&mut **database, version)
-                    .map_err(|error| format!("in the import: {error}"))?;
+                importer.import(&mut **database, version)?;
                 engine.stamp = Stamp { head: engine.at, base: engine.at.calls, ..Stamp::default() };
             }
             engine.write(Vec::new(), true)
-        })
+        });
+        reset.map_err(|error| if is_import { DatabaseError::Import(error.message) } else { error.into() })
     }
 }

@@ -73,7 +73,6 @@ pub(crate) use self::import::IN_MEMORY;
 use self::import::TypedImporter;
 pub use self::journal::StateGap;
 use self::journal::{Call, Kind, Revision, seal, unseal};
-pub(crate) use self::readers::DROPPED;
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, Service};
 #[cfg(feature = "driver-core")]

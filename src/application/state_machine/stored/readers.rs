@@ -20,7 +20,7 @@ use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
 
 /// The error of a reader that was dropped.
-pub(crate) const DROPPED: &str =
+const DROPPED: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
 
 /// The purpose for which a node reads its [`Database`](super::Database).
