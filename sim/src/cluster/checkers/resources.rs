@@ -29,6 +29,11 @@ pub(crate) struct LogUsage {
     pub(crate) segments_per_snapshot: u64,
 }
 
+impl LogUsage {
+    /// What a batch takes in addition to its records.
+    pub(crate) const BATCH_BYTES: u64 = 64;
+}
+
 /// The rule. It has no state.
 #[derive(Clone, Default)]
 pub struct Resources;

@@ -318,6 +318,14 @@ impl NodeDisk {
         self.stored().is_some_and(Stored::tidy)
     }
 
+    /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
+    pub(super) fn finish_tidying(&mut self) {
+        if let Some(disk) = self.stored() {
+            while disk.tidy() {}
+            disk.settle();
+        }
+    }
+
     /// Does the same as [`Storage::regains_room`].
     pub(super) fn regains_room(&mut self) -> bool {
         self.stored().is_some_and(Stored::regains_room)

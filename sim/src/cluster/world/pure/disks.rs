@@ -242,7 +242,7 @@ impl<A: Application> World<A> {
             if state.process.as_ref().and_then(Process::node).is_none() || state.disk.is_busy() {
                 continue;
             }
-            while state.disk.tidy() {}
+            state.disk.finish_tidying();
             let Ok(durable) = state.disk.look(&owner(id)) else { continue };
             let files = state.disk.files().into_iter().filter(|(name, _)| !name.starts_with("quarantine"));
             let usage = LogUsage {
@@ -251,7 +251,7 @@ impl<A: Application> World<A> {
                     .logs
                     .iter()
                     .flat_map(|(_, log)| log.batches())
-                    .map(|batch| u64::from(batch.length))
+                    .map(|batch| u64::from(batch.length) + LogUsage::BATCH_BYTES)
                     .sum(),
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
