@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::probe::{Controls, ENDLESS, Probe};
 use super::store::Command;
-use super::{LARGE, LATE, Nodes, SECOND, store};
+use super::{LARGE, LATE, Nodes, RESERVE, SECOND, store};
 use crate::cluster::id;
 
 #[test]
@@ -30,6 +30,18 @@ fn stuck_transfer_is_visible_until_it_has_used_its_allowance() {
     nodes.start(fetching, &fetching.to_string()).unwrap();
     nodes.cluster.pass(60 * SECOND);
     assert_eq!(nodes.length_at(fetching, 1), Ok(10));
+}
+
+#[test]
+fn reader_is_dropped_while_the_disk_has_room_for_its_checkpoint() {
+    let (mut nodes, fetching) = Nodes::with_fetching_voter(0);
+    drop(nodes.cluster.stop(fetching));
+    let leader = nodes.cluster.leader();
+    for (reserves, is_kept) in [(52, true), (50, false)] {
+        nodes.set_free(leader, reserves * RESERVE);
+        let usage = nodes.cluster.nodes[&leader].health().database.unwrap();
+        assert_eq!(usage.dropped_readers == 0, is_kept, "{reserves} of 100 reserves are left");
+    }
 }
 
 #[test]

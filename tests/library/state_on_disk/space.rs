@@ -53,6 +53,19 @@ fn transfer_waits_for_room_and_needs_none_for_a_second_state() {
 }
 
 #[test]
+fn old_state_stays_if_the_new_rows_fit_only_without_the_overhead_of_the_engine() {
+    let (mut nodes, fetching) = Nodes::with_fetching_voter(0);
+    let rows = (LATE + 1) * u64::try_from(LARGE).unwrap();
+    nodes.set_free(fetching, RESERVE / 4 + rows + rows / 2);
+    nodes.cluster.pass(30 * SECOND);
+    for _ in 0..10 {
+        assert!(nodes.reports(fetching, "no_room_for_state"), "the problem lasts through each new attempt");
+        nodes.cluster.pass(3 * SECOND);
+    }
+    assert_eq!(nodes.settings(fetching).cleared_as, None);
+}
+
+#[test]
 fn node_without_room_for_the_missed_commands_gets_the_smaller_state() {
     let (mut nodes, fetching) = Nodes::with_absent_voter(u64::MAX);
     for key in 0..=LATE {

@@ -194,7 +194,8 @@ impl Engine {
         }
         if self.is_installing() {
             self.is_trusted = false;
-            while self.install_piece()? {}
+            // No later start may install a file that the database has refused.
+            while self.install_piece().or_else(|error| self.discard_spool().and(Err(error)))? {}
             if !self.is_trusted {
                 return Err("the restored file cannot be read back".into());
             }

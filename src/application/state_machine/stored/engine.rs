@@ -80,6 +80,8 @@ pub(super) struct Fetch {
     pub(super) in_place: Option<Revision>,
     /// Disk space that the last piece lacked.
     pub(super) missing_bytes: Option<u64>,
+    /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
+    pub(super) stopped_at: u64,
     /// Ticks that are left of the pause after that, and its whole length.
     pub(super) pauses_for: u32,
     pub(super) last_pause: u32,
@@ -441,7 +443,7 @@ impl Engine {
     fn allowance(&self) -> Allowance {
         Allowance {
             bytes: self.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
-            space: if self.space.is_short(0) { self.space.reserve / 4 } else { u64::MAX },
+            space: self.space.for_reader(),
         }
     }
 
@@ -484,9 +486,10 @@ impl Engine {
     /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
     fn keeps_for_receiver(&mut self, oldest: u64) -> bool {
         let (allowance, retained) = (self.allowance(), self.stamp.journal_bytes);
+        let space = if self.space.is_short(0) { allowance.space } else { u64::MAX };
         // One that has a view is judged as a reader.
         let is_costly = |_: &NodeId, receiver: &mut Receiver| {
-            let limit = allowance.bytes.saturating_add(receiver.credit).min(allowance.space);
+            let limit = allowance.bytes.saturating_add(receiver.credit).min(space);
             receiver.calls < oldest && receiver.copy.is_none() && retained > limit
         };
         for (node, receiver) in self.receivers.extract_if(.., is_costly) {

@@ -138,6 +138,9 @@ impl Engine {
             self.discard_spool()?;
             return Ok(self.survey(bytes, piece));
         }
+        if bytes >= self.fetch.stopped_at || piece.is_last {
+            self.fetch.missing_bytes = None;
+        }
         spool.append_rows(self.space.directory()?, piece)?;
         spool.completed_for = piece.is_last.then_some(self.at);
         spool.save(self.space.directory()?)?;
@@ -146,7 +149,15 @@ impl Engine {
 
     /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
     fn survey(&mut self, bytes: u64, piece: &RowsPiece) -> bool {
-        let fits = self.has_room(bytes, self.stamp.size + self.stamp.journal_bytes + self.space.reusable);
+        // The pages of a B-tree can be half empty, so the growth counts twice.
+        let needed = bytes + bytes.saturating_sub(self.stamp.size);
+        let earlier = self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at && !piece.is_last);
+        let fits = self.has_room(needed, self.stamp.size + self.stamp.journal_bytes + self.space.reusable);
+        if fits {
+            self.fetch.missing_bytes = earlier;
+        } else {
+            self.fetch.stopped_at = bytes;
+        }
         self.fetch.in_place = (fits && piece.is_last).then_some(piece.of);
         self.fetch.survey =
             (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes });

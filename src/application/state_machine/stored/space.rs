@@ -93,9 +93,17 @@ impl Space {
         self.room().is_some_and(|room| room / 3 < self.reserve)
     }
 
-    /// Returns whether readers may retain only a little, once the database has taken `more` bytes.
+    /// Returns whether less than two reserves are left, once the database has taken `more` bytes.
     pub(super) fn is_short(&self, more: u64) -> bool {
         self.room().is_some_and(|room| room.saturating_sub(more) / 2 < self.reserve)
+    }
+
+    /// Returns the space that the disk may have lost since a reader began.
+    ///
+    /// An engine with a write-ahead log needs as much again for the checkpoint that the reader has held back.
+    pub(super) fn for_reader(&self) -> u64 {
+        let spare = |room: u64| room.saturating_sub(self.reserve.saturating_mul(2)).max(self.reserve / 4);
+        self.room().map_or(u64::MAX, spare)
     }
 
     /// Returns whether the node's own files may take `bytes` more.
