@@ -28,13 +28,22 @@ const JOURNAL_BYTES: u64 = 256 * 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Opens the database. The lock keeps a second process from writing to it, which SQLite would allow.
-fn open(directory: &Path, migrations: &'static [&str]) -> DatabaseResult<(Stored, std::fs::File)> {
+fn open(directory: &Path, migrations: &'static [&str]) -> DatabaseResult<(Store, std::fs::File)> {
     let path = directory.join(FILE);
     let lock = std::fs::File::create(path.with_extension("lock"))?;
     lock.try_lock().map_err(|_| format!("{} is in use; stop its node first", path.display()))?;
     Stored::release_reserve(directory)?;
-    let store = Store::open(path.clone(), migrations).map_err(|error| unusable(&path, error))?;
-    Ok((Stored::open(store)?.directory(directory).journal_bytes(JOURNAL_BYTES), lock))
+    Ok((Store::open(path.clone(), migrations).map_err(|error| unusable(&path, error))?, lock))
+}
+
+fn state_in(directory: &Path, store: Store) -> DatabaseResult<Stored> {
+    Ok(Stored::open(store)?.directory(directory).journal_bytes(JOURNAL_BYTES))
+}
+
+fn open_checked(directory: &Path) -> DatabaseResult<(Stored, std::fs::File)> {
+    let ((store, lock), path) = (open(directory, MIGRATIONS)?, directory.join(FILE));
+    check_integrity(&path).map_err(|error| unusable(&path, error))?;
+    Ok((state_in(directory, store)?, lock))
 }
 
 fn unusable(path: &Path, error: impl Display) -> String {
@@ -45,19 +54,23 @@ fn unusable(path: &Path, error: impl Display) -> String {
 }
 
 /// Checks the tables and the indexes, because a copy of the file would carry their damage along.
-fn check_integrity(directory: &Path) -> DatabaseResult<()> {
-    let path = directory.join(FILE);
-    let found = Connection::open(&path)?.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0));
-    let found = found.unwrap_or_else(|error| error.to_string());
-    if found == "ok" { Ok(()) } else { Err(unusable(&path, found).into()) }
+fn check_integrity(path: &Path) -> DatabaseResult<()> {
+    let found: String =
+        Connection::open(path)?.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
+    if found == "ok" { Ok(()) } else { Err(found.into()) }
+}
+
+fn check_backup(path: &Path) -> DatabaseResult<()> {
+    Ok(check_integrity(path)
+        .map_err(|error| format!("the backup is damaged, so use another one: {error}"))?)
 }
 
 async fn run(file: &NodeFile, directory: &Path, schema: usize) -> DatabaseResult<String> {
     let migrations = MIGRATIONS.get(..schema).filter(|_| schema > 0);
     let migrations = migrations.ok_or(format!("the schema has the versions 1 to {}", MIGRATIONS.len()))?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let (state, _lock) = open(directory, migrations)?;
-    let node = RaftNode::from_file(&file.path, state).await?;
+    let (store, _lock) = open(directory, migrations)?;
+    let node = RaftNode::from_file(&file.path, state_in(directory, store)?).await?;
     tokio::select! {
         stopped = node.stopped() => stopped?,
         _ = terminate.recv() => node.shutdown().await?,
@@ -106,27 +119,27 @@ async fn carry_out(arguments: &[&str]) -> DatabaseResult<String> {
         }
         ("query", [sql]) => table(&client(&file)?.database::<Sql>().query(&Statement::new(sql, [])).await??),
         ("backup", [to]) => {
-            let (state, _lock) = open(directory, MIGRATIONS)?;
-            check_integrity(directory)?;
+            let (state, _lock) = open_checked(directory)?;
             format!("saved up to index {}\n", file.back_up(state, to.as_ref())?.last)
         }
         ("restore", [from]) => {
             file.begin_restore()?;
-            let (state, _lock) = open(directory, MIGRATIONS)?;
-            let last = file.restore(state, from.as_ref())?.last;
-            check_integrity(directory)?;
+            let (mut store, _lock) = open(directory, MIGRATIONS)?;
+            store.check_file = check_backup;
+            let last = file.restore(state_in(directory, store)?, from.as_ref())?.last;
             format!("restored up to index {last}\n")
         }
         ("verify", []) => {
-            let (state, _lock) = open(directory, MIGRATIONS)?;
-            check_integrity(directory)?;
+            let (state, _lock) = open_checked(directory)?;
             let index = state.last_index();
             format!("read {} bytes of rows, up to index {index}\n", file.verify_database(state)?)
         }
         ("compact", []) => {
-            let (state, _lock) = open(directory, MIGRATIONS)?;
-            drop(state);
-            Connection::open(directory.join(FILE))?.execute_batch("VACUUM")?;
+            let (store, _lock) = open(directory, MIGRATIONS)?;
+            drop(store);
+            let needs = "nothing is lost, but it needs room for all rows, both here and in TMPDIR";
+            let compacted = Connection::open(directory.join(FILE))?.execute_batch("VACUUM");
+            compacted.map_err(|error| format!("cannot compact {FILE}: {error}; {needs}"))?;
             String::new()
         }
         _ => return Err(USAGE.into()),

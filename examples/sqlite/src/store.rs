@@ -30,6 +30,8 @@ pub struct Store {
     path: Box<dyn AsRef<Path> + Send>,
     migrations: &'static [&'static str],
     checkpoints_at: u32,
+    /// Checks a received file before it replaces the database. By default, it accepts any.
+    pub check_file: fn(&Path) -> DatabaseResult<()>,
 }
 
 impl Store {
@@ -39,7 +41,8 @@ impl Store {
         migrations: &'static [&str],
     ) -> DatabaseResult<Store> {
         let (writer, (returns, idle)) = (open_writer(path.as_ref())?, channel());
-        Ok(Store { idle, returns, writer, path: Box::new(path), migrations, checkpoints_at: WAL_PAGES })
+        let (path, checkpoints_at) = (Box::new(path), WAL_PAGES);
+        Ok(Store { idle, returns, writer, path, migrations, checkpoints_at, check_file: |_| Ok(()) })
     }
 
     fn transaction(&self) -> DatabaseResult<&Sandbox> {
@@ -52,6 +55,8 @@ impl Store {
     fn migrate_to(&self, version: u16) -> DatabaseResult<()> {
         let done = number(self.transaction()?, "PRAGMA user_version")?.try_into()?;
         self.writer.execute_batch(&self.migrations[done..version.into()].join(";"))?;
+        // A cached statement of the old schema would fail with another error than on a node that has restarted.
+        self.writer.flush_prepared_statement_cache();
         Ok(self.writer.pragma_update(None, "user_version", version)?)
     }
 
@@ -150,6 +155,7 @@ impl Database for Store {
     }
 
     fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        (self.check_file)(&(*self.path).as_ref().with_file_name(file.name()))?;
         while self.idle.try_recv().is_ok() {}
         // This deletes the write-ahead log, which would corrupt the new file. It fails if another process has that open.
         self.writer.execute_batch("PRAGMA journal_mode = DELETE")?;

@@ -63,3 +63,21 @@ fn refused_statement_undoes_only_its_own_command() {
     let text = query(&state, &Statement::new("SELECT CAST(x'ff' AS TEXT)", []));
     assert_eq!(text.unwrap(), [[Value::Text(vec![0xff].into())]]);
 }
+
+#[test]
+fn answer_after_a_migration_does_not_depend_on_what_the_process_has_run() {
+    let sql = "SELECT documents FROM accounts, (SELECT 0 AS documents)";
+    let transaction = Transaction { schema: 1, statements: vec![Statement::new(sql, [])] };
+    let [cached, fresh] = [true, false].map(|is_cached| {
+        let directory = tempfile::tempdir().unwrap();
+        let mut state = Stored::open(Store::open(directory.path().join(FILE), MIGRATIONS).unwrap()).unwrap();
+        if is_cached {
+            apply(&mut state, &transaction).unwrap();
+        }
+        let mut context = Context::default();
+        context.version = 2;
+        state.raised(&context);
+        apply(&mut state, &transaction).unwrap_err().to_string()
+    });
+    assert_eq!(cached, fresh);
+}

@@ -2,18 +2,27 @@
 
 mod cluster;
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::time::Duration;
 
+use rivven_cluster::config::NodeFile;
 use rivven_cluster::rng::Seed;
-use rivven_cluster::state_machine::DatabaseResult;
-use rivven_sqlite::store::FILE;
+use rivven_cluster::state_machine::{DatabaseResult, Stored};
+use rivven_sqlite::bank::MIGRATIONS;
+use rivven_sqlite::store::{FILE, Store};
 
 use self::cluster::{Cluster, Tellers, fill};
+
+/// A cluster takes any port that is free, even that of another cluster's killed node.
+static PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Each round kills one node, or all of them. A single node sometimes loses its database, and is killed again while it fetches
 /// one. From round 10 on, nodes return with the second version of the schema.
 #[tokio::test]
 async fn bank_keeps_its_sum_through_fifty_rounds_of_sigkill() -> DatabaseResult<()> {
+    let _ports = PORTS.lock().await;
     let (mut cluster, mut choices) = (Cluster::start(1).await?, Seed::new(1).stream("kills", 0));
     let client = cluster.client(&[1, 2, 3])?;
     let tellers = Tellers::start(&client, 16, Some(Duration::from_millis(20))).await?;
@@ -46,5 +55,39 @@ async fn bank_keeps_its_sum_through_fifty_rounds_of_sigkill() -> DatabaseResult<
     }
     let members = client.cluster_health().await?.members;
     assert!(members.iter().all(|member| member.alarms.is_empty()), "{members:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn damaged_backup_is_refused_before_it_replaces_the_database() -> DatabaseResult<()> {
+    let _ports = PORTS.lock().await;
+    let mut cluster = Cluster::start(2).await?;
+    fill(&cluster.client(&[1, 2, 3])?, 1).await?;
+    cluster.audit(1, 0).await?;
+    (1..=3).try_for_each(|node| cluster.kill(node))?;
+    let directory = cluster.directory(1);
+    let path = directory.join(FILE);
+    let run = |arguments: &[&str]| {
+        Command::new(env!("CARGO_BIN_EXE_rivven-sqlite"))
+            .current_dir(&directory)
+            .arg(".")
+            .args(arguments)
+            .output()
+    };
+    assert!(run(&["backup", "intact"])?.status.success());
+    let intact = std::fs::read(&path)?;
+
+    // The third page is the root of the accounts. As with a running cluster, nothing checks it for this backup.
+    File::options().write(true).open(&path)?.write_all_at(&[0; 4096], 2 * 4096)?;
+    let state = Stored::open(Store::open(path.clone(), MIGRATIONS)?)?.directory(&directory);
+    NodeFile::read(&directory.join("node.yaml"))?.back_up(state, &directory.join("damaged"))?;
+    std::fs::write(&path, &intact)?;
+    std::fs::remove_dir_all(directory.join("data"))?;
+
+    let error = String::from_utf8(run(&["restore", "damaged"])?.stderr)?;
+    assert!(error.contains("the backup is damaged"), "{error}");
+    assert!(std::fs::read(&path)? == intact && !directory.join("state.copy").exists());
+    let repeated = run(&["restore", "intact"])?;
+    assert!(repeated.status.success(), "{repeated:?}");
     Ok(())
 }
