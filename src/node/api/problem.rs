@@ -109,7 +109,7 @@ pub enum Problem {
     },
     /// The node has paused the transfer of its state, because that does not fit.
     #[error(
-        "the state needs at least {missing_bytes} more bytes on the disk of the database; add space, or delete data"
+        "the state needs at least {missing_bytes} more bytes on the disk of the database, and perhaps far more; add space for twice the leader's rows, or delete data"
     )]
     #[non_exhaustive]
     NoRoomForState {

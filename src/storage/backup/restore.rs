@@ -7,7 +7,7 @@ use super::error::{BackupError, Gap};
 use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::{DatabaseHandle, IN_MEMORY};
-use crate::application::state_machine::{DatabaseError, RestoreError, Rules, StateMachine, Stored};
+use crate::application::state_machine::{RestoreError, Rules, StateMachine, Stored};
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
@@ -248,7 +248,7 @@ impl<R: Read> Backup<R> {
         let (mut restorer, durable) = (database.map(|database| database.restorer()), self.durable());
         let import = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
-            Ok(restorer.put(part, |index| Ok(durable.version_at(index)?)).map_err(DatabaseError::from)?)
+            Ok(restorer.put(part, |index| Ok(durable.version_at(index)?))?)
         };
         let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
         for gap in &logs.gaps {

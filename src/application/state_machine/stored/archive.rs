@@ -146,9 +146,11 @@ impl Restorer {
         &mut self,
         part: &[u8],
         version_at: impl FnOnce(LogIndex) -> DatabaseResult<u16>,
-    ) -> Result<(), CallError> {
-        self.handle.with(|engine| {
-            match unseal(part).ok_or("the backup has an unknown format")? {
+    ) -> Result<(), DatabaseError> {
+        let part = unseal(part);
+        let is_file = matches!(part, Some(Part::File(_)));
+        let stored = self.handle.with(|engine| {
+            match part.ok_or("the backup has an unknown format")? {
                 Part::Anchor { snapshot, version } => {
                     engine.at = snapshot;
                     self.anchored_version = Some(version);
@@ -177,7 +179,8 @@ impl Restorer {
             // The next snapshot that this state machine gets may be any.
             engine.is_trusted = false;
             Ok(())
-        })
+        });
+        stored.map_err(|error| if is_file { DatabaseError::Restore(error.message) } else { error.into() })
     }
 }
 
@@ -188,7 +191,10 @@ impl Engine {
         }
         if !self.receive_file(None, piece)? {
             return Err(match self.fetch.missing_bytes {
-                Some(bytes) => format!("the backup needs at least {bytes} more bytes of disk space").into(),
+                Some(bytes) => {
+                    format!("the backup needs {bytes} more bytes, so add space or move the database away")
+                        .into()
+                }
                 None => "the pieces of the backup are not consecutive".into(),
             });
         }
@@ -283,6 +289,6 @@ impl DatabaseHandle {
             }
             engine.write(Vec::new(), true)
         });
-        reset.map_err(|error| if is_import { DatabaseError::Import(error.message) } else { error.into() })
+        reset.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
     }
 }

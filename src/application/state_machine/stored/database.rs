@@ -104,7 +104,8 @@ pub trait Database: Send + 'static {
     /// Returns the bytes that the engine's files occupy on the disk, but that it would reuse before it lets them grow.
     ///
     /// If its files do not shrink, this is how a deletion ends a [full disk](crate::guide::state_on_disk#disk-space). A node
-    /// asks only while space is short, and no transaction is open. The default is 0.
+    /// asks only while space is short, at least once a second, and no transaction is open. So this is also the place to release
+    /// space, such as a write-ahead log that readers have retained. The default is 0.
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
         Ok(0)
     }

@@ -107,7 +107,7 @@ pub(super) enum OnMismatch {
 /// A database, and the node's position in its history.
 pub(super) struct Engine {
     /// Views of the last commit. One that no reader has is used again.
-    views: Vec<Arc<OpenView>>,
+    pub(super) views: Vec<Arc<OpenView>>,
     /// Each open view has a clone.
     view_count: Arc<()>,
     pub(super) readers: Readers,

@@ -27,9 +27,9 @@ pub enum DatabaseError {
     /// The database is [copied as a file](super::CopyMethod::File), but has no directory for it. Nothing was changed.
     #[error("the database is copied as a file; pass its directory to `Stored::directory`")]
     NoDirectory,
-    /// The [import](super::Stored::open_with_import) of a state in memory has failed, and its transaction was not committed.
-    #[error("the import into the database has failed: {0}; fix the cause, and repeat the restore")]
-    Import(String),
+    /// The file in a backup could not be installed, or its state in memory could not be [imported](super::Stored::open_with_import).
+    #[error("cannot restore the database: {0}; fix the cause, and repeat the restore")]
+    Restore(String),
 }
 
 impl From<CallError> for DatabaseError {

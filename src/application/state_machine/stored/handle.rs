@@ -250,7 +250,9 @@ impl Engine {
         self.space.reusable = 0;
         if self.space.is_tight() {
             self.commit(true)?;
+            self.views.clear();
             self.space.reusable = self.database()?.reusable_bytes()?;
+            self.space.measure();
         }
         Ok(())
     }

@@ -190,7 +190,8 @@ impl Engine {
         if piece.offset == 0 {
             self.discard_spool()?;
             if self.space.shortfall(piece.file.length, 0).is_some() {
-                let own_length = self.view()?.file_length()?;
+                // The database may yet refuse a backup, and no node could then supply the old state.
+                let own_length = if source.is_some() { self.view()?.file_length()? } else { 0 };
                 if !self.has_room(piece.file.length, own_length) || !self.empty_file()? {
                     return Ok(false);
                 }
