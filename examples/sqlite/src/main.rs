@@ -61,8 +61,7 @@ fn check_integrity(path: &Path) -> DatabaseResult<()> {
 }
 
 fn check_backup(path: &Path) -> DatabaseResult<()> {
-    Ok(check_integrity(path)
-        .map_err(|error| format!("the backup is damaged, so use another one: {error}"))?)
+    Ok(check_integrity(path).map_err(|error| format!("the backup is damaged: {error}"))?)
 }
 
 async fn run(file: &NodeFile, directory: &Path, schema: usize) -> DatabaseResult<String> {

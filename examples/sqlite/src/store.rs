@@ -140,6 +140,10 @@ impl Database for Store {
     }
 
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
+        // On a full disk, no later commit would release what readers have retained.
+        if number(&self.writer, "PRAGMA wal_checkpoint(TRUNCATE)")? == 0 {
+            self.checkpoints_at = WAL_PAGES;
+        }
         Ok(number(&self.writer, "PRAGMA freelist_count")? * u64::from(PAGE_BYTES))
     }
 

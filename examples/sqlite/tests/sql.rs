@@ -1,6 +1,6 @@
 //! No statement of a client halts a node, makes it diverge, or affects the command of another client.
 
-use rivven_cluster::state_machine::{Context, DatabaseApi, StateMachine, Stored};
+use rivven_cluster::state_machine::{Context, Database, DatabaseApi, StateMachine, Stored};
 use rivven_cluster::wire::codec;
 use rivven_sqlite::api::{Outcome, Sql, Statement, Transaction, Value};
 use rivven_sqlite::bank::{self, MIGRATIONS, TOTAL};
@@ -80,4 +80,18 @@ fn answer_after_a_migration_does_not_depend_on_what_the_process_has_run() {
         apply(&mut state, &transaction).unwrap_err().to_string()
     });
     assert_eq!(cached, fresh);
+}
+
+#[test]
+fn retained_write_ahead_log_is_released_without_another_commit() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = Store::open(directory.path().join(FILE), MIGRATIONS).unwrap();
+    let log_bytes = || directory.path().join(format!("{FILE}-wal")).metadata().unwrap().len();
+    let view = store.view().unwrap();
+    store.commit(&[(1, Some(vec![0; 10 << 20]))], false).unwrap();
+    store.reusable_bytes().unwrap();
+    assert!(log_bytes() > 10 << 20);
+    drop(view);
+    store.reusable_bytes().unwrap();
+    assert_eq!(log_bytes(), 0);
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use rivven_cluster::config::NodeFile;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::state_machine::{DatabaseResult, Stored};
+use rivven_sim::storage::block_device::Device;
 use rivven_sqlite::bank::MIGRATIONS;
 use rivven_sqlite::store::{FILE, Store};
 
@@ -79,10 +80,18 @@ async fn damaged_backup_is_refused_before_it_replaces_the_database() -> Database
 
     // The third page is the root of the accounts. As with a running cluster, nothing checks it for this backup.
     File::options().write(true).open(&path)?.write_all_at(&[0; 4096], 2 * 4096)?;
-    let state = Stored::open(Store::open(path.clone(), MIGRATIONS)?)?.directory(&directory);
-    NodeFile::read(&directory.join("node.yaml"))?.back_up(state, &directory.join("damaged"))?;
+    let open = || DatabaseResult::Ok(Stored::open(Store::open(path.clone(), MIGRATIONS)?)?);
+    let file = NodeFile::read(&directory.join("node.yaml"))?;
+    file.back_up(open()?.directory(&directory), &directory.join("damaged"))?;
     std::fs::write(&path, &intact)?;
     std::fs::remove_dir_all(directory.join("data"))?;
+
+    // With this much free space, the backup would fit only in place of the database.
+    let disk = Device::default();
+    disk.set_capacity(u64::try_from(intact.len())? / 2);
+    let error =
+        file.restore(open()?.folder(disk.files()).reserve_bytes(0), &directory.join("damaged")).unwrap_err();
+    assert!(error.to_string().contains("move the database away"), "{error}");
 
     let error = String::from_utf8(run(&["restore", "damaged"])?.stderr)?;
     assert!(error.contains("the backup is damaged"), "{error}");
