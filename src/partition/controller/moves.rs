@@ -40,7 +40,7 @@ impl Controller {
         }
         self.moves.search = SearchState::Running;
         let (given_up, refused) = (self.moves.given_up.clone(), self.moves.refused.clone());
-        Some(Search { given_up, refused, metadata: metadata.share() })
+        Some(Search { given_up, absent: self.moves.absent.clone(), refused, metadata: metadata.share() })
     }
 
     /// Accepts the result of the search.
@@ -131,8 +131,14 @@ impl Controller {
         let is_due = now >= self.moves.plans_at || is_other;
         if self.moves.draft.is_none() && is_due {
             self.moves.plans_at = now + self.settings.beat_interval * PLANS_EVERY;
+            let patience = Some(self.settings.plan_patience);
+            let absent = self
+                .watches
+                .iter()
+                .filter(|(_, watch)| !watch.speed.lacks_state && watch.fenced_for(now) >= patience);
+            self.moves.absent = absent.map(|(node, _)| *node).collect();
             if self.moves.search == SearchState::Inline {
-                let found = plan_evacuation(&given_up, metadata, &self.moves.refused);
+                let found = plan_evacuation(&given_up, &self.moves.absent, metadata, &self.moves.refused);
                 self.moves.draft = found.map(|changes| (false, changes));
             } else if have_replicas(&given_up, metadata) {
                 self.moves.search = SearchState::Requested;

@@ -28,6 +28,8 @@ pub(super) struct Moves {
     pub(super) plans_at: Instant,
     /// Nodes that were being evacuated when the last plan was made.
     pub(super) given_up: BTreeSet<NodeId>,
+    /// Nodes that had then been fenced for longer than a plan waits.
+    pub(super) absent: BTreeSet<NodeId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
@@ -48,6 +50,7 @@ impl Moves {
             next_check: now,
             plans_at: now,
             given_up: BTreeSet::new(),
+            absent: BTreeSet::new(),
             superseded: BTreeSet::new(),
             refused: BTreeMap::new(),
             passed: (PlanId::default(), false, 0),

@@ -34,6 +34,7 @@ pub(super) enum SearchState {
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
     pub(super) given_up: BTreeSet<NodeId>,
+    pub(super) absent: BTreeSet<NodeId>,
     pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
     pub(super) metadata: Shared,
 }
@@ -41,7 +42,8 @@ pub(crate) struct Search {
 impl Search {
     /// Runs the search. Returns no changes if there are no nodes that can take the replicas.
     pub(crate) fn run(self) -> Vec<Change> {
-        plan_evacuation(&self.given_up, &self.metadata.into(), &self.refused).unwrap_or_default()
+        plan_evacuation(&self.given_up, &self.absent, &self.metadata.into(), &self.refused)
+            .unwrap_or_default()
     }
 }
 
@@ -49,18 +51,36 @@ impl Search {
 ///
 /// Returns `None` if these nodes have no replicas, or if no replica can leave them. Leaves out a change that was
 /// rejected for the current record of its partition.
+///
+/// A move completes only when all its replicas are in sync. So once nothing else can move, the remaining partitions also leave the
+/// `absent` nodes.
 pub(super) fn plan_evacuation(
     given_up: &BTreeSet<NodeId>,
+    absent: &BTreeSet<NodeId>,
     metadata: &Metadata,
     refused: &BTreeMap<PartitionId, PartitionEpoch>,
 ) -> Option<Vec<Change>> {
     if !have_replicas(given_up, metadata) {
         return None;
     }
-    let nodes = planning::nodes(metadata, |node| given_up.contains(&node));
-    let mut plan = planning::rebalance(metadata, &nodes).ok()?;
     let relieves =
         |change: &Change| change.from.iter().any(|node| given_up.contains(node) && !change.to.contains(node));
+    let mut changes = possible_moves(given_up, metadata, refused);
+    if !changes.iter().any(relieves) && !absent.is_subset(given_up) {
+        changes = possible_moves(&(given_up | absent), metadata, refused);
+        changes.retain(relieves);
+    }
+    changes.iter().any(relieves).then_some(changes)
+}
+
+/// Returns those moves of a rebalance without some nodes that can complete.
+fn possible_moves(
+    without: &BTreeSet<NodeId>,
+    metadata: &Metadata,
+    refused: &BTreeMap<PartitionId, PartitionEpoch>,
+) -> Vec<Change> {
+    let nodes = planning::nodes(metadata, |node| without.contains(&node));
+    let Ok(mut plan) = planning::rebalance(metadata, &nodes) else { return Vec::new() };
     let can_move = |change: &Change| {
         let found = metadata.partition(change.partition).filter(|found| found.leader.is_some());
         found.is_some_and(|found| {
@@ -69,7 +89,7 @@ pub(super) fn plan_evacuation(
         })
     };
     plan.changes.retain(can_move);
-    plan.changes.iter().any(relieves).then_some(plan.changes)
+    plan.changes
 }
 
 /// Returns whether one of these nodes has a replica.

@@ -32,6 +32,21 @@ fn draining_node_loses_all_replicas() {
 }
 
 #[test]
+fn drain_ends_although_another_replica_is_down() {
+    let mut world = World::new(5, 20);
+    world.die(2);
+    world.pass(SECOND * 10);
+    let has = |partition: &Partition, node| partition.replicas.contains(&id(node));
+    let unaffected = world.partitions().iter().filter(|(_, it)| has(it, 2) && !has(it, 5)).count();
+    drain(&mut world, 5, true);
+    world.pass(SECOND * 40);
+    assert!(world.holds(5) > 0, "node 2 may only be restarting");
+    world.pass(SECOND * 120);
+    assert_eq!((world.holds(5), world.holds(2)), (0, unaffected));
+    assert!(world.partitions().iter().all(|(_, partition)| partition.replicas.len() == 3));
+}
+
+#[test]
 fn no_replica_moves_without_target_node() {
     let mut world = World::new(3, 4);
     drain(&mut world, 3, true);
