@@ -61,8 +61,10 @@ impl Checkers {
         if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {
             return Err(format!("node {node} has not got its place among the members"));
         }
-        if let Some(node) = others.iter().find(|node| self.commands.first_gap(**node).is_some()) {
-            return Err(format!("node {node} has not executed what others have"));
+        if let Some((node, index)) =
+            others.iter().find_map(|node| Some((node, self.commands.first_gap(*node)?)))
+        {
+            return Err(format!("node {node} has not executed what others have, from {index} on"));
         }
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));

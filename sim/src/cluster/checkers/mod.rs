@@ -209,6 +209,8 @@ pub struct Checkers {
     controller: Controller,
     /// Length of the latest backup so far.
     pub(crate) backup_bytes: usize,
+    /// Bytes that the nodes without their state have fetched so far.
+    pub(crate) fetched_bytes: u64,
     service: Service,
     health: Health,
     conservation: Conservation,

@@ -131,11 +131,11 @@ impl Phases {
             checkers.has_converged(shape, present);
             return true;
         };
-        let obstacle = xxh3_64(what.as_bytes());
+        let obstacle = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes;
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }
-        // With tiny limits, a plan, a backlog or a backup may need longer. It gets more time as long as it advances.
+        // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It gets more time as long as it advances.
         let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
         let is_delayed = rule == Rule::Conservation && now < self.delays_until + INTERVAL;
         let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Stored;
 use super::engine::Engine;
-use super::journal::{Phase, Record, length_of, unseal};
+use super::journal::{Phase, Record, STAMP, Stamp, length_of, unseal};
 use crate::application::state_machine::Context;
 use crate::base::id::LogIndex;
 
@@ -55,8 +55,9 @@ impl Stored {
             return Some(0);
         }
         let (view, mut from, mut bytes) = (engine.committed().ok()?, 1, 0);
-        while let Some((number, record)) =
-            view.journal(from).ok()?.filter(|(number, _)| *number < engine.stamp.head.calls)
+        let head = unseal::<Stamp>(&view.journal(STAMP).ok()??.1)?.head.calls;
+        // The last committed record always stays.
+        while let Some((number, record)) = view.journal(from).ok()?.filter(|(number, _)| *number < head)
             && unseal::<Record>(&record)?.after.index <= engine.checkpoint
         {
             bytes += length_of(&record);

@@ -65,6 +65,8 @@ impl<A: Application> World<A> {
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
         let is_idle = is_idle && self.programs.is_none() && present.is_subset(&self.running().collect());
         let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let fetching = nodes.clone().filter(|node| node.lacks_state());
+        self.checkers.fetched_bytes = fetching.filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_idle =
             is_idle && !nodes.any(|node| node.lacks_state() && present.contains(&node.status().node.value()));
         let is_idle = self.have_lost_nodes_stopped() && is_idle;
