@@ -29,11 +29,13 @@ pub trait Messages {
     type Query: DeserializeOwned + Serialize;
     type Reply: DeserializeOwned + Serialize;
 
+    #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
     fn supported() -> Rules;
 
     fn version_for(command: &Self::Command) -> u16;
 
     /// Returns the limit on the nesting under the latest version.
+    #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
     fn depth_max() -> usize;
 }
 
