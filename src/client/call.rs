@@ -11,10 +11,11 @@
 //! idempotent commands, such as those of a session, but no other command.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
+use super::refusals::Refusals;
+use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
@@ -49,7 +50,8 @@ pub enum Failure {
 impl From<Failure> for ClientError {
     fn from(failure: Failure) -> ClientError {
         match failure {
-            Failure::NotSent(reason) | Failure::Refused(reason) => ClientError::Unavailable(reason),
+            Failure::NotSent(reason) => ClientError::Unavailable(reason),
+            Failure::Refused(reason) => ClientError::refused(&reason),
             Failure::Lost(reason) => ClientError::Unknown(reason),
             Failure::TooLarge(length) => too_large(length, REQUEST_BYTES_MAX),
         }
@@ -117,12 +119,7 @@ pub struct Call {
     has_stayed: bool,
     /// Whether the last attempt followed the hint of a node at once.
     has_followed: bool,
-    /// Number of attempts at which a node did not accept the client's certificate.
-    refusals: usize,
-    /// The addresses of those nodes.
-    refusing: BTreeSet<PeerName>,
-    /// Whether any node has accepted it.
-    was_accepted: bool,
+    refusals: Refusals,
     /// Whether the request has a command for the state machine.
     has_command: bool,
     until: Instant,
@@ -162,9 +159,7 @@ impl Call {
             may_stay: matches!(request, Request::Query { .. }),
             has_stayed: false,
             has_followed: false,
-            refusals: 0,
-            refusing: BTreeSet::new(),
-            was_accepted: false,
+            refusals: Refusals::default(),
             has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
             until,
             began: None,
@@ -197,13 +192,18 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
-        if outcome.is_ok() {
-            self.was_accepted = true;
-            nodes.set_refused(false);
-        }
         let (why, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
-                return self.rejected(now, compat::rejection::decode(rejection), address, nodes);
+                let rejection = compat::rejection::decode(rejection);
+                if let Rejection::Denied(reason) = &rejection
+                    && DenialKind::of(reason) == DenialKind::Revoked
+                {
+                    self.refusals.refused(address, rejection.clone().into(), nodes.count());
+                    (reason.clone(), false)
+                } else {
+                    self.refusals.accepted(address);
+                    return self.rejected(now, rejection, address, nodes);
+                }
             }
             Ok(Reply::Unknown) => {
                 let why = "the node lost its leadership, or had no memory for the response";
@@ -222,11 +222,13 @@ impl Call {
                 return Next::Done(Err(Failure::TooLarge(length).into()));
             }
             Err(Failure::Lost(lost)) => (lost, true),
-            Err(Failure::NotSent(failed)) => (failed, false),
+            Err(Failure::NotSent(failed)) => {
+                self.refusals.unreached(address);
+                (failed, false)
+            }
             Err(Failure::Refused(refused)) => {
-                self.refusals += 1;
-                self.refusing.insert(address.clone());
-                self.attempts.refusal = Some(reason_at(address, &refused));
+                let refusal = self.attempts.refusal.insert(reason_at(address, &refused));
+                self.refusals.refused(address, ClientError::refused(refusal), nodes.count());
                 (refused, false)
             }
         };
@@ -241,9 +243,7 @@ impl Call {
             Some(before) => before,
             None => reason_at(address, &why),
         };
-        // A minority may merely have another CA or a wrong clock, while the other nodes restart.
-        nodes.set_refused(self.refusing.len() * 2 > nodes.count() && !self.was_accepted);
-        if self.attempts.failed(why, may_have_happened) && self.refusals < nodes.count() {
+        if self.attempts.failed(why, may_have_happened) && !self.refusals.are_final() {
             Next::Pause
         } else {
             Next::Done(Err(self.give_up()))
@@ -276,7 +276,7 @@ impl Call {
             let is_unknown = self.may_have_happened() && !self.is_read;
             return Next::Done(Err(if is_unknown { self.give_up() } else { rejection.into() }));
         }
-        if rejection == Rejection::Busy && self.is_too_late(now) {
+        if self.refusals.are_final() || (rejection == Rejection::Busy && self.is_too_late(now)) {
             return Next::Done(Err(self.give_up()));
         }
         // Only one hint is followed without a pause, so nodes that send the client around cannot keep it busy.
@@ -305,7 +305,10 @@ impl Call {
     fn give_up(&self) -> ClientError {
         let reason = self.attempts.reason();
         let is_unknown = self.may_have_happened() && !self.is_read;
-        if is_unknown { ClientError::Unknown(reason) } else { ClientError::Unavailable(reason) }
+        if is_unknown {
+            return ClientError::Unknown(reason);
+        }
+        self.refusals.denial().cloned().unwrap_or(ClientError::Unavailable(reason))
     }
 
     /// Returns the error for a request whose client was closed.
@@ -392,12 +395,28 @@ mod tests {
         for (refusing, is_refused) in [([1, 1, 1], false), ([1, 2, 1], true)] {
             let (mut call, mut nodes) = (query(), nodes());
             for node in refusing {
-                call.answered(NOW, &name(node), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
+                call.answered(
+                    NOW,
+                    &name(node),
+                    Err(Failure::Refused("it has expired".to_owned())),
+                    &mut nodes,
+                );
             }
-            assert_eq!(nodes.is_refused(), is_refused);
-            rejected(&mut call, &mut nodes, 3, Rejection::Busy);
-            assert!(!nodes.is_refused());
+            assert_eq!(call.give_up().denial(), is_refused.then_some(DenialKind::Expired));
+            rejected(&mut call, &mut nodes, 1, Rejection::Busy);
+            assert_eq!(call.give_up().denial(), None);
         }
+    }
+
+    #[test]
+    fn revocation_at_one_node_does_not_end_a_request_that_another_accepts() {
+        let revoked = || Rejection::Denied("shop.client is revoked; ask an operator".to_owned());
+        let (mut call, mut nodes) = (query(), nodes());
+        for _ in 0..4 {
+            assert_eq!(rejected(&mut call, &mut nodes, 1, revoked()), Next::Pause);
+            assert_eq!(rejected(&mut call, &mut nodes, 2, Rejection::Unconfirmed), Next::Pause);
+        }
+        assert_eq!(rejected(&mut call, &mut nodes, 3, revoked()), Next::Done(Err(revoked().into())));
     }
 
     #[test]
@@ -517,7 +536,7 @@ mod tests {
         assert_eq!(call.answered(NOW, &name(1), refused(), &mut nodes), Next::Pause);
         assert_eq!(call.answered(NOW, &name(2), refused(), &mut nodes), Next::Pause);
         let next = call.answered(NOW, &name(3), refused(), &mut nodes);
-        assert!(matches!(next, Next::Done(Err(ClientError::Unavailable(_)))));
+        assert!(matches!(next, Next::Done(Err(ClientError::Rejected(Rejection::Denied(_))))));
     }
 
     #[test]

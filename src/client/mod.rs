@@ -40,6 +40,7 @@ mod partition_call;
 mod place;
 mod position;
 mod reader;
+mod refusals;
 mod session;
 mod stamps;
 mod watch;
@@ -84,7 +85,8 @@ pub use crate::quic::{
     Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, Followed, GroupConsumer, GroupEvent,
     GroupFailure, GroupOptions, GroupPositions, Lease, LockGuard, LockPlace, MetadataEvent, NewTopic,
     Offsets, Ordered, PartitionManager, PartitionSettings, ProduceFailure, Producer, ProducerSettings,
-    Recorded, Route, RouteBy, TokenError, TopicChanges, TypedClient, Watch, Written,
+    Recorded, Route, RouteBy, SessionPlace, SessionStatus, TokenError, TopicChanges, TypedClient, Watch,
+    Written,
 };
 
 #[cfg(feature = "quic-base")]

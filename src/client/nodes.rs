@@ -44,8 +44,6 @@ pub struct Nodes {
     avoided: BTreeMap<PeerName, Instant>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
-    /// Whether most nodes have rejected the client's certificate during the last request, and none has accepted it.
-    is_refused: bool,
 }
 
 impl Nodes {
@@ -63,7 +61,6 @@ impl Nodes {
             next: 0,
             avoided,
             out_of_service,
-            is_refused: false,
         }
     }
 
@@ -100,16 +97,6 @@ impl Nodes {
     /// Sets the node that gets the next request; `None` selects the next address.
     pub fn prefer(&mut self, address: Option<PeerName>) {
         self.preferred = address;
-    }
-
-    /// Returns whether the client has lost its access: most nodes have refused its last request, and none has accepted it.
-    #[cfg(any(test, feature = "quic-base"))]
-    pub(crate) fn is_refused(&self) -> bool {
-        self.is_refused
-    }
-
-    pub(super) fn set_refused(&mut self, is_refused: bool) {
-        self.is_refused = is_refused;
     }
 
     /// Returns the number of addresses.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
+use crate::application::access::{Denial, DenialKind};
 use crate::application::kv::{self, Refusal};
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_u64;
@@ -52,7 +53,7 @@ pub enum ClientError {
     /// Read the state before you repeat the command in a new session.
     #[error("the session has expired; read the state before you send the command again in a new session")]
     SessionExpired,
-    /// No node accepted the request before the timeout, or all nodes rejected the client's certificate.
+    /// No node accepted the request before the timeout.
     ///
     /// The command was not applied and never will be.
     #[error("no node accepted the request; last reason: {0}")]
@@ -103,9 +104,9 @@ pub enum ClientError {
     #[error("timed out waiting for the lock, election, permit or barrier")]
     #[doc(alias = "LockTimeout")]
     NotFree,
-    /// The cluster's session table is full. Share one lease among many locks, and end unused sessions.
+    /// The cluster's session table is full, or this client has its quota. Share one lease among many locks, and end unused sessions.
     #[error(
-        "the cluster has too many sessions to open another one; share leases, or end those that are not needed"
+        "the cluster or this client has too many sessions to open another one; share leases, or end those that are not needed: see `session list`"
     )]
     TooManySessions,
     /// A compare-and-set found this value instead of the expected one. Nothing was changed.
@@ -126,6 +127,22 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns why the client has no access, or `None` for any other error, such as an outage.
+    ///
+    /// The client stays usable: the same call succeeds when its [access returns](crate::guide::access#when-access-changes).
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialKind> {
+        if let ClientError::Rejected(Rejection::Denied(reason)) = self {
+            return Some(DenialKind::of(reason));
+        }
+        matches!(self, ClientError::Rejected(Rejection::Forbidden)).then_some(DenialKind::Permission)
+    }
+
+    /// Returns the error for a connection that has failed because of its certificates.
+    pub(crate) fn refused(reason: &str) -> ClientError {
+        Rejection::from(Denial::refused(reason)).into()
+    }
+
     /// Returns the error for an answer that does not fit its request.
     pub(crate) fn unexpected(answer: &impl core::fmt::Debug) -> ClientError {
         ClientError::Answer(format!("{answer:?}"))

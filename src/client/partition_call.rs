@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::call::{Attempts, Failure};
 use super::outcome::ClientError;
+use crate::application::access::DenialKind;
 use crate::base::id::{NodeId, PartitionId, PeerName};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
@@ -23,6 +24,8 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// Minimum time left for a retry. With less, the answer would arrive too late, and a batch that every leader has
 /// rejected would be reported as possibly written.
 const LEAST: Duration = Duration::from_millis(100);
+/// Number of attempts at a leader that has other CAs than the client. It may be about to load a new one.
+const REFUSALS_MAX: u32 = 4;
 
 /// The reason why a request to the leader of a partition failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -55,6 +58,8 @@ pub struct PartitionCall {
     /// Minimum time left for the next attempt.
     least: Duration,
     began: Instant,
+    /// Number of attempts that have failed because of a certificate.
+    refusals: u32,
 }
 
 impl PartitionCall {
@@ -80,6 +85,7 @@ impl PartitionCall {
             until,
             least: Duration::ZERO,
             began: Instant::ORIGIN,
+            refusals: 0,
         }
     }
 
@@ -163,7 +169,12 @@ impl PartitionCall {
             Ok(other) => return Some(Err(self.over(failed(ClientError::unexpected(&other))))),
             Err(Failure::NotSent(why)) => (why, false),
             Err(Failure::Refused(why)) => {
-                self.attempts.refusal = Some(super::call::reason_at(address, &why));
+                let refusal = self.attempts.refusal.insert(super::call::reason_at(address, &why));
+                let error = ClientError::refused(refusal);
+                self.refusals += 1;
+                if error.denial() != Some(DenialKind::Untrusted) || self.refusals >= REFUSALS_MAX {
+                    return Some(Err(self.over(failed(error))));
+                }
                 (why, false)
             }
             Err(Failure::Lost(why)) => (why, true),
@@ -267,6 +278,14 @@ pub enum PartitionError {
     /// There is no plan to cancel.
     #[error("no rebalance plan is in progress")]
     NoPlan,
+}
+
+impl PartitionError {
+    /// Returns why the client has no access, like [`ClientError::denial`].
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialKind> {
+        if let PartitionError::Client(error) = self { error.denial() } else { None }
+    }
 }
 
 #[cfg(test)]

@@ -385,4 +385,9 @@ impl Enrollment {
         };
         self.tokens.iter().map(status).collect()
     }
+
+    /// Returns the ID of each token, with the CA that it pins.
+    pub(crate) fn authorities(&self) -> Vec<(String, AuthorityHash)> {
+        self.tokens.iter().map(|(key, token)| (token_id(key), token.authority)).collect()
+    }
 }

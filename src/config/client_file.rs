@@ -1,6 +1,5 @@
 //! One file with all that a client needs to connect.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::RENEWAL_INTERVAL;
@@ -9,7 +8,7 @@ use crate::node::Lineage;
 use crate::quic::DEFAULT_TIMEOUT;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
-    read_pem, unreadable, unwritable,
+    Visibility, read_pem, unreadable, unwritable, write_file,
 };
 
 /// Beginning of the line that lists the nodes.
@@ -65,14 +64,13 @@ impl ClientFile {
                 lineage =
                     Some(text.parse().map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
             }
-            let names = value_of(line, ADDRESSES)
-                .unwrap_or_default()
-                .split([',', ' ', '\t'])
-                .filter(|it| !it.is_empty());
-            for name in names {
+            for name in items(value_of(line, ADDRESSES).unwrap_or_default()) {
                 // The name is checked as it is written, because a key in lower case would not be redacted.
                 let address = name.parse::<PeerName>().and_then(|_| name.to_ascii_lowercase().parse());
-                addresses.push(address.map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
+                let address = address.map_err(|error| unreadable(path, format!("line {number}: {error}")))?;
+                if !addresses.contains(&address) {
+                    addresses.push(address);
+                }
             }
         }
         if addresses.is_empty() {
@@ -84,31 +82,23 @@ impl ClientFile {
         Ok(ClientFile { addresses, credentials, lineage })
     }
 
-    /// Writes the file, or replaces it atomically. On Unix, only its owner can read it.
+    /// Writes the file. One that exists keeps its owner, its mode and its links. On Unix, only the owner can read a new one.
     ///
     /// # Errors
     ///
     /// Returns [`CredentialsError::Unwritable`] if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), CredentialsError> {
         let addresses: Vec<&str> = self.addresses.iter().map(PeerName::as_str).collect();
-        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        let sections: Vec<pem::Pem> =
-            self.credentials.sections().map(|(tag, der)| pem::Pem::new(tag, der)).collect();
         let lineage = self.lineage.map(|lineage| format!("{LINEAGE} {lineage}\n")).unwrap_or_default();
-        let text = format!(
-            "{ADDRESSES} {}\n{lineage}{}",
-            addresses.join(", "),
-            pem::encode_many_config(&sections, config)
-        );
-        let write = || {
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            let mut file = tempfile::NamedTempFile::new_in(parent.unwrap_or(Path::new(".")))?;
-            file.write_all(text.as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(path).map(drop).map_err(|error| error.error)
-        };
-        write().map_err(|error| unwritable(path, &error))
+        let text = format!("{ADDRESSES} {}\n{lineage}{}", addresses.join(", "), self.credentials.to_pem());
+        write_file(path, text.as_bytes(), Visibility::Owner).map_err(|error| unwritable(path, &error))
     }
+}
+
+/// Splits a list, which may have the brackets and quotes of YAML. An IPv6 address never ends with its bracket.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    let inner = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    inner.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
 }
 
 /// Returns what follows the label at the beginning of a line, without a comment.

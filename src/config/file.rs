@@ -26,7 +26,7 @@ use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
     Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, OnEvent,
-    RaftNode, RaftNodeError,
+    RaftNode, RaftNodeError, TokenError,
 };
 use crate::quic::{NodeSettings, OperatorSource};
 
@@ -208,11 +208,14 @@ impl NodeFile {
         };
         let port = self.settings.metrics_address.map(open).transpose()?;
         let settings = self.node_settings(credentials.clone(), first_token.is_some());
-        let operator = OperatorSource::Files(CredentialFiles {
-            certificate: self.path.with_file_name("operator.pem"),
-            key: self.path.with_file_name("operator.key"),
-            ..self.runnable.tls.files()
-        });
+        let operator = OperatorSource::Files(
+            CredentialFiles {
+                certificate: self.path.with_file_name("operator.pem"),
+                key: self.path.with_file_name("operator.key"),
+                ..self.runnable.tls.files()
+            },
+            RENEWAL_INTERVAL,
+        );
         let mut node = RaftNode::launch(settings, operator, None, state_machine, observer)?;
         if let Some((address, port)) = port {
             let end =
@@ -303,24 +306,32 @@ async fn blocking<T: Send + 'static>(
 /// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
 /// time.
 async fn sign(client: Client, folder: PathBuf) {
-    let mut is_reported = false;
+    let mut reported = None;
     loop {
         let folder = folder.clone();
-        match blocking(move || {
-            Ok(Authority::exists(&folder).then(|| Authority::read(&folder)).transpose()?)
-        })
-        .await
-        {
-            Ok(Some(authority)) => {
-                // If this fails, the joining node reports what it is waiting for.
-                for node in client.sign_pending_joins(&authority).await.unwrap_or_default() {
-                    tracing::info!("signed the certificate of node {node}");
+        let read =
+            blocking(move || Ok(Authority::exists(&folder).then(|| Authority::read(&folder)).transpose()?))
+                .await;
+        let error = match &read {
+            Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
+                Err(error @ TokenError::Credentials(_)) => Some(error.to_string()),
+                // After any other failure, the joining node reports what it is waiting for.
+                signed => {
+                    for node in signed.unwrap_or_default() {
+                        tracing::info!("signed the certificate of node {node}");
+                    }
+                    None
                 }
-            }
-            Err(error) if !core::mem::replace(&mut is_reported, true) => {
-                tracing::error!("cannot sign the certificates of joining nodes: {error}")
-            }
-            Ok(None) | Err(_) => sleep(RENEWAL_INTERVAL).await,
+            },
+            Ok(None) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = error.as_ref().filter(|_| error != reported) {
+            tracing::error!("cannot sign the certificates of joining nodes: {error}");
+        }
+        reported = error;
+        if !matches!(read, Ok(Some(_))) {
+            sleep(RENEWAL_INTERVAL).await;
         }
         sleep(SIGNING_INTERVAL).await;
     }

@@ -6,8 +6,8 @@
 
 use core::time::Duration;
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use super::data::DataState;
@@ -22,7 +22,10 @@ use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::driver::{Folder as _, Owner, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::protocol::request::NodeRequest;
-use crate::quic::{Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings};
+use crate::quic::{
+    Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings, Visibility,
+    write_file,
+};
 use crate::storage::backup::check_restored;
 
 const FIRST_TOKEN_USES: u32 = 10;
@@ -206,18 +209,12 @@ impl NodeFolder {
         if !self.file().exists() {
             self.keep_former_files("", None).map_err(|error| self.failed(error))?;
         }
-        let mut written = Vec::new();
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
-            written.extend(<[PathBuf; 2]>::from(authority.issue_files(
-                &Identity { caller, cluster: cluster.clone() },
-                &self.path,
-                name,
-            )?));
+            authority.issue_files(&Identity { caller, cluster: cluster.clone() }, &self.path, name)?;
         }
         let write = || {
-            written.iter().try_for_each(|path| sync(path))?;
             let token = JoinToken::generate(cluster.clone(), authority.hash())?;
             let (key, authority) = (token.public_key(), token.authority);
             let create =
@@ -263,19 +260,14 @@ impl NodeFolder {
 
     /// Generates the CA. Its key appears last, and only when it is complete.
     fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
-        let (keys, draft) = (self.path.join(AUTHORITY), self.path.join(AUTHORITY).join("new"));
+        let keys = self.path.join(AUTHORITY);
         if keys.join("ca.key").exists() {
             return Err(self.occupied(format!(
                 "has {AUTHORITY}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
-        fs::create_dir_all(&draft).map_err(|error| self.failed(error))?;
-        Authority::generate(cluster.as_str())?.write(&draft)?;
-        let publish =
-            |name: &str| sync(&draft.join(name)).and_then(|()| fs::rename(draft.join(name), keys.join(name)));
-        let published =
-            publish("ca.pem").and_then(|()| publish("ca.key")).and_then(|()| fs::remove_dir(&draft));
-        published.and_then(|()| sync(&keys)).map_err(|error| self.failed(error))
+        fs::create_dir_all(&keys).map_err(|error| self.failed(error))?;
+        Ok(Authority::generate(cluster.as_str())?.write(&keys)?)
     }
 
     /// Checks that the directory does not belong to a different cluster than the token.
@@ -324,15 +316,8 @@ impl NodeFolder {
     }
 
     pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
-        let path = self.path.join(name);
-        let (beside, mode) =
-            (path.with_added_extension("new"), if name.ends_with(".key") { 0o600 } else { 0o644 });
-        let mut file =
-            fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
-        file.write_all(content.as_ref())?;
-        file.sync_all()?;
-        fs::rename(beside, &path)?;
-        sync(path.parent().unwrap_or(&self.path))
+        let visibility = if name.ends_with(".key") { Visibility::Owner } else { Visibility::Everyone };
+        write_file(&self.path.join(name), content.as_ref(), visibility)
     }
 
     fn credentials(&self) -> Result<Credentials, FolderError> {

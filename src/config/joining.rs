@@ -25,13 +25,14 @@ use super::folder::{FolderError, FolderState, NodeFolder};
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, SET_ASIDE, has_store, is_fixture};
 use super::template::{self, NodeOptions};
 use super::{TlsPaths, decode};
+use crate::application::access::{DenialKind, Principal};
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::JoinRefusal;
 use crate::driver::SystemFolder;
 use crate::node::{Caller, Members};
 use crate::quic::{
-    Authority, Client, ClientConfig, Credentials, Environment, Identity, Inspection, JoinConfig, JoinError,
-    Welcome, generate_key,
+    Authority, Client, ClientConfig, Credentials, Environment, Inspection, JoinConfig, JoinError, TokenError,
+    Welcome, certificates_in_pem, generate_key,
 };
 
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
@@ -40,6 +41,8 @@ const NEXT_KEY: &str = "next.key";
 const FORMER: &str = "former-";
 /// Time for which the cluster is asked about a node that is set up already.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Name under which a joining node signs for itself, if `operator` is revoked.
+const SIGNER: &str = "join.operator";
 /// Interval at which a joining node that has the CA key looks for its own request.
 const SIGNING_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -334,19 +337,36 @@ impl NodeFolder {
         Ok((key, inspection, welcome))
     }
 
-    /// Signs the certificates of joining nodes, if this directory has the key of the token's CA.
+    /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
     async fn sign(&self, config: &JoinConfig) -> core::convert::Infallible {
-        let authority = Authority::read(&self.path().join(AUTHORITY)).ok();
-        let signer = authority.filter(|found| found.hash() == config.token.authority).and_then(|authority| {
-            let identity = Identity { caller: Caller::Operator, cluster: config.token.cluster.clone() };
-            Some((open_client(&authority.issue(identity).ok()?, config.members.clone()).ok()?, authority))
-        });
-        let Some((client, authority)) = signer else { return core::future::pending().await };
+        let mut name = Caller::Operator.into();
         loop {
             sleep(SIGNING_INTERVAL).await;
+            let Ok(authority) = Authority::read(&self.path().join(AUTHORITY)) else { continue };
             // If this fails, the join reports what it is waiting for.
-            let _ = client.sign_pending_joins(&authority).await;
+            match self.sign_as(name, &authority, config).await {
+                Some(DenialKind::Revoked) if name.name().is_none() => {
+                    name = SIGNER.parse().expect("a valid name")
+                }
+                Some(_) => sleep(ASK_TIMEOUT).await,
+                None => {}
+            }
         }
+    }
+
+    /// Signs once, as an operator whose certificate stays in memory. Returns the reason if the cluster denies that.
+    async fn sign_as(
+        &self,
+        name: Principal,
+        authority: &Authority,
+        config: &JoinConfig,
+    ) -> Option<DenialKind> {
+        let own = authority.issue_lasting(name, config.token.cluster.clone()).ok()?;
+        let own = own.clone().trusted_by_file(&self.tls().ca).unwrap_or(own);
+        let client = open_client(&own, config.members.clone()).ok()?;
+        let signed = client.sign_pending_joins(authority).await;
+        client.close();
+        if let Err(TokenError::Client(error)) = signed { error.denial() } else { None }
     }
 
     /// Returns the YAML file of a joining node. An existing file keeps its other settings, and if possible its layout.
@@ -422,9 +442,8 @@ impl NodeFolder {
                 self.write(MARK, former.to_string())?;
                 kept.extend(set_aside(&data, former)?);
             }
-            let in_pem = |der: &[u8]| pem::encode(&pem::Pem::new("CERTIFICATE", der));
-            self.write("ca.pem", welcome.authorities.iter().map(|der| in_pem(der)).collect::<String>())?;
-            self.write("node.pem", welcome.chain().map(in_pem).collect::<String>())?;
+            self.write("ca.pem", certificates_in_pem(&welcome.authorities))?;
+            self.write("node.pem", certificates_in_pem(welcome.chain()))?;
             self.write("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
             self.complete(lock, text, &data)?;

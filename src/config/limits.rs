@@ -20,6 +20,7 @@ macro_rules! keys {
         #[serde(deny_unknown_fields)]
         pub(super) struct Section {
             $($(#[$of_connection])? $connection: Option<Spanned<u64>>,)*
+            #[serde(default, deserialize_with = "super::quantity::millis")]
             frame_timeout_ms: Option<Spanned<u64>>,
             $($(#[$of_request])? $request: Option<Spanned<u64>>,)*
         }
@@ -47,12 +48,12 @@ macro_rules! keys {
 
 keys! {
     connections: connections_max client_connections_max handshakes_max requests_per_stream_max requests_max
-        #[serde(default, deserialize_with = "super::size::read")] callers_bytes_max;
+        #[serde(default, deserialize_with = "super::quantity::bytes")] callers_bytes_max;
     requests:
-        #[serde(default, deserialize_with = "super::size::read")] command_bytes_max
+        #[serde(default, deserialize_with = "super::quantity::bytes")] command_bytes_max
         proposals_max reads_max
-        #[serde(default, deserialize_with = "super::size::read")] reads_bytes_max
-        #[serde(default, deserialize_with = "super::size::read")] snapshot_state_bytes_max
+        #[serde(default, deserialize_with = "super::quantity::bytes")] reads_bytes_max
+        #[serde(default, deserialize_with = "super::quantity::bytes")] snapshot_state_bytes_max
 }
 
 /// Returns the budget from which the other keys take their defaults.

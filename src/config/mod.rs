@@ -29,9 +29,9 @@ mod offline;
 mod partitioning;
 mod paths;
 mod prepare;
+mod quantity;
 mod recorder;
 mod restore;
-mod size;
 mod survivors;
 mod template;
 mod top_level;
@@ -61,10 +61,10 @@ pub use self::joining::Joined;
 pub use self::offline::OfflineError;
 pub use self::partitioning::PartitioningSettings;
 pub use self::prepare::prepare;
+#[doc(hidden)]
+pub use self::quantity::{QuantityError, parse_duration, parse_size};
 pub use self::recorder::RecorderSettings;
 pub use self::restore::RestoreOptions;
-#[doc(hidden)]
-pub use self::size::parse_size;
 pub use self::template::{NodeOptions, check_address};
 
 /// The validated settings of a configuration file.
@@ -187,7 +187,7 @@ struct Cluster {
     rack: Option<String>,
     tls: Option<paths::Tls>,
     metrics_address: Option<Spanned<String>>,
-    #[serde(default, deserialize_with = "size::read")]
+    #[serde(default, deserialize_with = "quantity::bytes")]
     memory_bytes: Option<Spanned<u64>>,
     #[serde(default, deserialize_with = "section")]
     raft: Raft,
@@ -206,16 +206,20 @@ struct Cluster {
 struct Raft {
     #[serde(default)]
     peers: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
     election_timeout_min_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
     election_timeout_max_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
     heartbeat_interval_ms: Option<Spanned<u64>>,
     snapshot_entries: Option<Spanned<u64>>,
-    #[serde(default, deserialize_with = "size::read")]
+    #[serde(default, deserialize_with = "quantity::bytes")]
     snapshot_bytes: Option<Spanned<u64>>,
-    #[serde(default, deserialize_with = "size::read")]
+    #[serde(default, deserialize_with = "quantity::bytes")]
     retained_bytes: Option<Spanned<u64>>,
     #[serde(default)]
     learner: bool,
+    #[serde(default, deserialize_with = "quantity::seconds")]
     replace_after_s: Option<Spanned<u64>>,
     #[serde(default)]
     lease_reads: bool,
@@ -229,7 +233,9 @@ struct Gossip {
     bind_port: Option<Spanned<u16>>,
     #[serde(default)]
     known_peers: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
     protocol_period_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
     suspect_timeout_ms: Option<Spanned<u64>>,
 }
 
@@ -415,7 +421,9 @@ fn has_cluster_section(text: &str) -> bool {
 
 /// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
 fn other_file(text: &str, line: Option<u64>) -> ConfigError {
-    let problem = if find_key(text).is_some() {
+    let problem = if text.trim().is_empty() {
+        "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
+    } else if find_key(text).is_some() {
         "it is a certificate or a key: use the YAML file of a node, and pass a certificate as `--operator` in the CLI"
     } else {
         "it has no section `cluster`: use the YAML file of a node, or begin its settings with the line `cluster:`"

@@ -34,15 +34,21 @@ pub(super) struct Section {
     replication_factor: Option<Spanned<u64>>,
     min_in_sync: Option<Spanned<u64>>,
     weight: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::millis")]
     fence_delay_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::millis")]
     silence_max_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::millis")]
     unfence_hold_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::seconds")]
     replace_after_s: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::millis")]
     replica_lag_max_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "super::quantity::millis")]
     fetch_wait_max_ms: Option<Spanned<u64>>,
     moves_per_node: Option<Spanned<u64>>,
     moves_total: Option<Spanned<u64>>,
-    #[serde(default, deserialize_with = "super::size::read")]
+    #[serde(default, deserialize_with = "super::quantity::bytes")]
     pub(super) scrub_bytes_per_s: Option<Spanned<u64>>,
 }
 

@@ -25,7 +25,7 @@ pub struct RecorderSettings {
 #[serde(deny_unknown_fields)]
 pub(super) struct Section {
     enabled: Option<bool>,
-    #[serde(default, deserialize_with = "super::size::read")]
+    #[serde(default, deserialize_with = "super::quantity::bytes")]
     memory_bytes: Option<Spanned<u64>>,
     payloads: Option<Payloads>,
 }

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::directive::ENROLLED;
 use super::file::NodeFile;
@@ -16,11 +16,12 @@ use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
 use super::offline::{OfflineError, check_none_answers};
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
+use crate::application::access::{Policy, Principal, Revocation};
 use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
-use crate::quic::{Authority, CredentialFiles, Identity, SharedSettings, system_entropy};
+use crate::quic::{Authority, CredentialFiles, Credentials, Identity, SharedSettings, system_entropy};
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
 
 /// Name of the configuration file while the data is being restored.
@@ -38,6 +39,26 @@ pub struct RestoreOptions {
     pub address: Option<PeerName>,
     /// Settings for a new configuration file.
     pub node: NodeOptions,
+}
+
+/// What the certificates of a restored node are made from.
+struct Sources {
+    /// Directory of the CA.
+    authority: PathBuf,
+    /// File with the CAs that the node is to trust.
+    trust: PathBuf,
+    policy: Policy,
+}
+
+impl Sources {
+    /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
+    fn name_for(&self, caller: Caller) -> Principal {
+        let others = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
+        let is_usable =
+            |name: &Principal| !self.policy.revocations().any(|it| *it == Revocation::Name(*name));
+        let mut names = [caller.into()].into_iter().chain(others);
+        names.find(|name| caller != Caller::Operator || is_usable(name)).unwrap_or(caller.into())
+    }
 }
 
 impl NodeFolder {
@@ -79,9 +100,19 @@ impl NodeFolder {
         check_vacant(&data)?;
         let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
         let credentials = Authority::read(&authority).and_then(|authority| authority.issue(identity));
-        check_none_answers(&backup, &credentials.map_err(FolderError::from)?, &address)?;
-        let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
-        self.write_credentials(&owner, &authority, &text)?;
+        let credentials = credentials.map_err(FolderError::from)?;
+        // The node's own file may have the root and other issuing CAs, on which its clients rely.
+        let own_trust =
+            earlier.as_ref().map_or_else(|| self.path().join("ca.pem"), |file| file.runnable.tls.ca.clone());
+        let (trust, credentials) = match credentials.clone().trusted_by_file(&own_trust) {
+            Ok(credentials) => (own_trust, credentials),
+            Err(_) => (authority.join("ca.pem"), credentials),
+        };
+        check_none_answers(&backup, &credentials, &address)?;
+        let survivor = backup.survivor().map_err(BackupError::from)?;
+        let (lineage, policy) = (survivor.lineage(owner.node), survivor.policy().unwrap_or_default());
+        drop(survivor);
+        self.write_credentials(&owner, &Sources { authority, trust, policy }, &text)?;
         let prepare = || {
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
             if earlier.is_none() {
@@ -189,12 +220,14 @@ impl NodeFolder {
         })
     }
 
-    /// Copies the CA and issues the certificates, unless the directory has them already. Keeps each file that is replaced,
+    /// Copies the CA and issues the certificates, unless the directory has some that the cluster accepts. Keeps each file that is replaced,
     /// including a configuration file that differs from `text`.
-    fn write_credentials(&self, owner: &Owner, from: &Path, text: &str) -> Result<(), FolderError> {
+    fn write_credentials(&self, owner: &Owner, sources: &Sources, text: &str) -> Result<(), FolderError> {
+        let from = &sources.authority;
         let (authority, failed) = (Authority::read(from)?, |error| self.failed(error));
         let [certificate, key] = ["ca.pem", "ca.key"].map(|name| fs::read(from.join(name)));
         let (certificate, key) = (certificate.map_err(failed)?, key.map_err(failed)?);
+        let trust = fs::read(&sources.trust).map_err(failed)?;
         let earlier = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
@@ -212,8 +245,7 @@ impl NodeFolder {
             keep(FILE).map_err(failed)?;
         }
         fs::create_dir_all(self.path().join(AUTHORITY)).map_err(failed)?;
-        let files =
-            [("authority/ca.key", &key), ("authority/ca.pem", &certificate), ("ca.pem", &certificate)];
+        let files = [("authority/ca.key", &key), ("authority/ca.pem", &certificate), ("ca.pem", &trust)];
         for (name, content) in files {
             if fs::read(self.path().join(name)).ok().as_ref() != Some(content) {
                 keep(name).and_then(|()| self.write(name, content)).map_err(failed)?;
@@ -227,11 +259,17 @@ impl NodeFolder {
                 [".pem", ".key"].map(|end| name.to_owned() + end),
             );
             let [certificate, key] = names.clone().map(|name| self.path().join(name));
-            let found = CredentialFiles { authority: self.path().join("ca.pem"), certificate, key }.read();
-            if !found.is_ok_and(|found| *found.identity() == identity && found.verify().is_ok()) {
+            let files = CredentialFiles { authority: self.path().join("ca.pem"), certificate, key };
+            let is_accepted = |found: Credentials| {
+                *found.identity() == identity
+                    && found.verify().is_ok()
+                    && sources.policy.check_revocations(&found.sender()).is_ok()
+            };
+            if !files.read().is_ok_and(is_accepted) {
                 names.iter().try_for_each(|name| keep(name)).map_err(failed)?;
-                let written = <[PathBuf; 2]>::from(authority.issue_files(&identity, self.path(), name)?);
-                written.iter().try_for_each(|path| sync(path)).map_err(failed)?;
+                authority
+                    .issue_lasting(sources.name_for(caller), owner.cluster.clone())?
+                    .write(&files.certificate, &files.key)?;
             }
         }
         Ok(())

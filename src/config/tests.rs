@@ -439,3 +439,12 @@ fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder()
 fn scrub_rate_of_a_file_is_a_setting_of_its_node() {
     assert_eq!(node_settings("  partitioning: {scrub_bytes_per_s: 1000}\n").scrub_rate, Some(1000));
 }
+
+#[test]
+fn times_take_units_and_do_not_overflow() {
+    let with_units = PUBLISHED.replace("ms: 1000", "ms: 1s").replace("ms: 150", "ms: 0.15 s");
+    assert_eq!(parse(&with_units).unwrap(), parse(PUBLISHED).unwrap());
+    for wrong in ["99999999999y", "1M", "0.5ms", "-1"] {
+        assert_eq!(error_of("ms: 1000", &format!("ms: {wrong}")).line, Some(11), "{wrong}");
+    }
+}

@@ -110,18 +110,27 @@ impl Handle {
         }
     }
 
-    /// Queues a request, and announces its sender if that is not the last one. Returns it if the node has stopped.
+    /// Queues a request, and has its result audited. Returns it if the node has stopped.
     async fn send(
         &self,
         source: &Arc<Source>,
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> Option<Inbound> {
-        let (sender, audited) = (&source.sender, source.begin(&request));
+        let mut audited = source.begin(&request);
+        if let Some((question, topics)) = audited.ask_for_topics(&request) {
+            let reply_to: ReplyTo = Box::new(move |reply| topics.answered(&reply));
+            self.enqueue(&Caller::Operator.into(), question, reply_to).await;
+        }
         let reply_to: ReplyTo = Box::new(move |reply| {
             audited.end(&reply);
             reply_to(reply);
         });
+        self.enqueue(&source.sender, request, reply_to).await
+    }
+
+    /// Queues a request, and announces its sender if that is not the last one. Returns it if the node has stopped.
+    async fn enqueue(&self, sender: &Sender, request: Request, reply_to: ReplyTo) -> Option<Inbound> {
         let from = sender.principal.role();
         let request = Inbound::Request { from, request, reply_to };
         // Usually the queue has room, and the sender is announced already.

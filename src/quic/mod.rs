@@ -64,6 +64,8 @@ pub use self::client::lease::Lease;
 #[doc(hidden)]
 pub use self::client::metadata::{Followed, Ordered};
 #[doc(hidden)]
+pub use self::client::oversight::{SessionPlace, SessionStatus};
+#[doc(hidden)]
 pub use self::client::partition_manager::{
     MetadataEvent, NewTopic, PartitionManager, PartitionSettings, Route, RouteBy, TopicChanges,
 };
@@ -109,7 +111,8 @@ pub use self::tls::token::{JoinToken, MalformedToken};
 #[cfg(feature = "config-base")]
 pub(crate) use self::tls::{
     authority::generate_key,
-    credentials::{read_pem, unreadable, unwritable},
+    credentials::{certificates_in_pem, read_pem, unreadable, unwritable},
+    files::{Visibility, write_file},
 };
 #[cfg(feature = "config-base")]
 pub(crate) use self::{

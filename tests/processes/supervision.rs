@@ -289,6 +289,13 @@ fn each_alert_fires_for_the_failure_that_it_names() {
     }
     // Values end after an hour, and those of the slow alert after three.
     let cases = cases.replace("x60", "x100");
+    // A certificate for an hour is renewed twice, and then no more.
+    let expiring = "count(ALERTS{alertname=\"RivvenCertificateExpires\"})";
+    let cases = format!(
+        "{cases}  - interval: 1m\n    input_series:\n      - series: 'rivven_certificate_expires_timestamp_seconds{{job=\"rivven\"}}'\n        \
+         values: 3600x29 5400x29 7200x60\n    promql_expr_test:\n      - {{ expr: '{expiring}', eval_time: 89m }}\n      \
+         - {{ expr: '{expiring}', eval_time: 110m, exp_samples: [{{ labels: '{{}}', value: 1 }}] }}\n"
+    );
     std::fs::write(&tests, cases).expect("a writable folder");
     let tested = promtool.args(["test", "rules"]).arg(&tests).output().expect("it runs");
     assert!(tested.status.success(), "{}{}", text(&tested.stdout), text(&tested.stderr));

@@ -15,15 +15,19 @@
 //! So a command is in the log only if it is permitted at its position, and replicas apply it without another check. A
 //! refused command uses no disk space, and two versions of an authorizer cannot make replicas diverge.
 
+mod denial;
+mod grant;
 mod permissions;
 mod policy;
 pub(crate) mod principal;
 
+pub use self::denial::{Denial, DenialKind};
+pub use self::grant::{Access, Grant, Resource};
 pub(crate) use self::permissions::quoted;
-pub use self::permissions::{Access, Authorizer, Denial, Grant, Permissions, Resource};
+pub use self::permissions::{Authorizer, Permissions};
 #[doc(hidden)]
 pub use self::policy::Change;
-pub use self::policy::{ACCESS_CONTROL, Policy, PolicyError, Revocation};
+pub use self::policy::{ACCESS_CHANGES, ACCESS_CONTROL, Policy, PolicyError, Revocation};
 pub use self::principal::{CertificateId, ParseError, Principal, Sender};
 
 #[cfg(test)]

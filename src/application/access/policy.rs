@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::permissions::{Denial, Grant};
+use super::denial::Denial;
+use super::grant::Grant;
 use super::principal::{Caller, CertificateId, Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::shared_map::SharedMap;
 
 /// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
 pub const ACCESS_CONTROL: u16 = 5;
+/// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
+pub const ACCESS_CHANGES: u16 = 6;
 /// Maximum number of clients with grants of their own.
 const CLIENTS_MAX: usize = 1024;
 /// Maximum number of grants of one client.
@@ -68,15 +71,32 @@ pub enum Change {
     Revoke(Revocation),
     /// Removes it.
     Reinstate(Revocation),
+    /// Adds grants to those that a client has or inherits.
+    Grant(Principal, Vec<Grant>),
+    /// Removes some of them.
+    Withdraw(Principal, Vec<Grant>),
+}
+
+impl Change {
+    /// Returns the feature level that this change needs.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            Change::Restrict(_, grants) if grants.iter().any(|grant| grant.is_exact) => ACCESS_CHANGES,
+            Change::Grant(..) | Change::Withdraw(..) => ACCESS_CHANGES,
+            Change::Restrict(..) | Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => {
+                ACCESS_CONTROL
+            }
+        }
+    }
 }
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let listed = |grants: &[Grant]| Vec::from_iter(grants.iter().map(ToString::to_string)).join(", ");
         match self {
-            Change::Restrict(client, grants) => {
-                let grants: Vec<String> = grants.iter().map(ToString::to_string).collect();
-                write!(f, "restrict {client} to [{}]", grants.join(", "))
-            }
+            Change::Restrict(client, grants) => write!(f, "restrict {client} to [{}]", listed(grants)),
+            Change::Grant(client, grants) => write!(f, "grant [{}] to {client}", listed(grants)),
+            Change::Withdraw(client, grants) => write!(f, "withdraw [{}] from {client}", listed(grants)),
             Change::Unrestrict(client) => write!(f, "unrestrict {client}"),
             Change::Revoke(revocation) => write!(f, "revoke {revocation}"),
             Change::Reinstate(revocation) => write!(f, "reinstate {revocation}"),
@@ -114,6 +134,21 @@ pub enum PolicyError {
          revoked clients, or reinstate certificates that have expired"
     )]
     Full,
+    /// The request needs this feature level, which is above [`ACCESS_CONTROL`].
+    #[error("this needs feature level {0}: upgrade all nodes, and run `node features --raise`")]
+    LevelTooLow(u16),
+    /// The client has full access, so there are no grants to change.
+    #[error(
+        "this client is not restricted, and has full access; `access restrict` gives it its first grants"
+    )]
+    Unrestricted,
+}
+
+impl PolicyError {
+    /// Returns the error for a cluster below a feature level.
+    pub(crate) fn below(level: u16) -> PolicyError {
+        if level > ACCESS_CONTROL { PolicyError::LevelTooLow(level) } else { PolicyError::FeatureLevel }
+    }
 }
 
 impl Policy {
@@ -133,8 +168,24 @@ impl Policy {
         if self.clients.is_empty() || caller.role() != Caller::Client {
             return None;
         }
-        let entry = self.clients.get(caller).or_else(|| self.clients.get(&Caller::Client.into()))?;
+        let entry = self.entry_of(caller)?;
         (!entry.is_unrestricted).then_some(&entry.grants[..])
+    }
+
+    fn entry_of(&self, client: &Principal) -> Option<&Arc<Entry>> {
+        self.clients.get(client).or_else(|| self.clients.get(&Caller::Client.into()))
+    }
+
+    /// Returns the grants that a client has or inherits, with some removed and others added.
+    fn edited(&self, client: &Principal, added: &[Grant], removed: &[Grant]) -> Option<Vec<Grant>> {
+        let mut grants = self.entry_of(client)?.grants.clone();
+        grants.retain(|grant| !removed.contains(grant));
+        for grant in added {
+            if !grants.contains(grant) {
+                grants.push(grant.clone());
+            }
+        }
+        Some(grants)
     }
 
     /// Checks that neither the name nor the certificate of a sender is revoked.
@@ -155,7 +206,13 @@ impl Policy {
         }
         let mut possible = revocations_of(sender).skip(usize::from(!with_name));
         let Some(revocation) = possible.find(|it| self.revoked.get(it).is_some()) else { return Ok(()) };
-        Err(Denial::new(format!("{revocation} is revoked; ask an operator for another certificate")))
+        let advice = match revocation {
+            Revocation::Name(_) => {
+                "ask an operator to reinstate it, since no certificate with this name works"
+            }
+            Revocation::Certificate(_) => "ask an operator for another certificate",
+        };
+        Err(Denial::revoked(revocation, advice))
     }
 
     /// Checks that an operator may make a change. The operator keeps its own access, so one always remains.
@@ -166,17 +223,19 @@ impl Policy {
         is_member: impl Fn(NodeId) -> bool,
     ) -> Result<(), PolicyError> {
         match change {
-            Change::Restrict(client, _) | Change::Unrestrict(client) if client.role() != Caller::Client => {
+            Change::Restrict(client, _)
+            | Change::Unrestrict(client)
+            | Change::Grant(client, _)
+            | Change::Withdraw(client, _)
+                if client.role() != Caller::Client =>
+            {
                 Err(PolicyError::NotAClient)
             }
-            Change::Restrict(_, grants)
-                if grants.len() > GRANTS_MAX
-                    || grants.iter().any(|it| it.prefix.len() > PREFIX_BYTES_MAX) =>
-            {
-                Err(PolicyError::TooLarge)
-            }
-            Change::Restrict(client, _) if self.clients.len() >= CLIENTS_MAX => {
-                self.clients.get(client).map(drop).ok_or(PolicyError::Full)
+            Change::Restrict(client, grants) => self.check_grants(client, grants),
+            Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
+                self.check_grants(client, grants)?;
+                let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { &[] };
+                self.check_grants(client, &self.edited(client, added, &[]).ok_or(PolicyError::Unrestricted)?)
             }
             Change::Revoke(revocation) if revocations_of(operator).any(|own| own == *revocation) => {
                 Err(PolicyError::OwnAccess)
@@ -190,21 +249,55 @@ impl Policy {
             Change::Revoke(revocation) if self.revoked.len() >= REVOCATIONS_MAX => {
                 self.revoked.get(revocation).map(drop).ok_or(PolicyError::Full)
             }
-            Change::Restrict(..) | Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => Ok(()),
+            Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => Ok(()),
         }
+    }
+
+    fn check_grants(&self, client: &Principal, grants: &[Grant]) -> Result<(), PolicyError> {
+        if grants.len() > GRANTS_MAX || grants.iter().any(|it| it.prefix.len() > PREFIX_BYTES_MAX) {
+            return Err(PolicyError::TooLarge);
+        }
+        if self.clients.len() >= CLIENTS_MAX && self.clients.get(client).is_none() {
+            return Err(PolicyError::Full);
+        }
+        Ok(())
     }
 
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
-            Change::Restrict(client, grants) => {
-                let entry =
-                    Entry { grants: grants.clone(), is_unrestricted: Grant::cover_everything(grants) };
-                self.clients.insert(*client, Arc::new(entry));
-            }
+            Change::Restrict(client, grants) => self.restrict(client, grants.clone()),
+            Change::Grant(client, grants) => self.edit(client, grants, &[]),
+            Change::Withdraw(client, grants) => self.edit(client, &[], grants),
             Change::Unrestrict(client) => _ = self.clients.remove(client),
             Change::Revoke(revocation) => _ = self.revoked.insert(*revocation, ()),
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
         }
+    }
+
+    fn edit(&mut self, client: &Principal, added: &[Grant], removed: &[Grant]) {
+        if let Some(grants) = self.edited(client, added, removed) {
+            self.restrict(client, grants);
+        }
+    }
+
+    fn restrict(&mut self, client: &Principal, mut grants: Vec<Grant>) {
+        // `Permissions` shows the grants before the first exact one.
+        grants.sort_by_key(|grant| grant.is_exact);
+        let is_unrestricted = Grant::cover_everything(&grants);
+        self.clients.insert(*client, Arc::new(Entry { grants, is_unrestricted }));
+    }
+
+    /// Returns the policy without its exact grants, as feature level 5 encodes it, and the changes that add them.
+    pub(crate) fn split_exact(&self) -> (Policy, Vec<Change>) {
+        let (mut policy, mut changes) = (self.clone(), Vec::new());
+        for (client, grants) in self.clients() {
+            let (prefixes, exact) = grants.split_at(grants.partition_point(|grant| !grant.is_exact));
+            if !exact.is_empty() {
+                policy.restrict(client, prefixes.to_vec());
+                changes.push(Change::Grant(*client, exact.to_vec()));
+            }
+        }
+        (policy, changes)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

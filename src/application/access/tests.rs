@@ -86,3 +86,53 @@ fn a_denial_keeps_a_name_on_one_short_line() {
     let text = denial.unwrap_err().to_string();
     assert!(text.starts_with(r#"shop.client may not read key "a\na\n"#) && text.len() < 400, "{text}");
 }
+
+#[test]
+fn exact_grant_matches_one_name_and_never_passes_for_a_prefix() {
+    let (shop, grants) = (name("shop.client"), [Grant::exact(Access::Write, Resource::Topic, "orders")]);
+    let permissions = Permissions::new(&shop, &grants);
+    let is_allowed = |topic| permissions.require_name(Access::Read, Resource::Topic, topic).is_ok();
+    assert_eq!(["orders", "orders-secret", "order"].map(is_allowed), [true, false, false]);
+    assert!(permissions.require(Access::Read, Resource::Topic, "orders").is_err());
+    assert!(
+        permissions.grants.is_empty() && permissions.prefixes(Access::Read, Resource::Topic).count() == 0
+    );
+    assert!(codec::decode::<(Access, Resource, String)>(&codec::encode(&grants[0])).is_err());
+    assert_eq!(codec::decode(&codec::encode(&grants)), Ok(grants));
+}
+
+#[test]
+fn grant_for_a_prefix_keeps_its_released_encodings() {
+    let grant = Grant::new(Access::Write, Resource::Lock, "a");
+    assert_eq!(codec::encode(&grant), codec::encode(&(Access::Write, Resource::Lock, "a")));
+    assert_eq!(
+        serde_json::to_string(&grant).unwrap(),
+        r#"{"access":"write","resource":"lock","prefix":"a"}"#
+    );
+}
+
+#[test]
+fn single_grants_are_changed_from_those_that_a_client_inherits() {
+    let (mut policy, shop) = (Policy::default(), name("shop.client"));
+    let [public, own] =
+        ["public/", "shop/"].map(|prefix| vec![Grant::new(Access::Read, Resource::Key, prefix)]);
+    let grant = Change::Grant(shop, own.clone());
+    assert_eq!(policy.check(&Caller::Operator.into(), &grant, |_| false), Err(PolicyError::Unrestricted));
+    for change in [Change::Restrict(name("client"), public.clone()), grant.clone(), grant] {
+        policy.apply(&change);
+    }
+    let both = [public, own].concat();
+    assert_eq!(policy.grants_of(&shop), Some(&both[..]));
+    policy.apply(&Change::Withdraw(shop, both));
+    assert_eq!(policy.grants_of(&shop), Some(&[][..]));
+}
+
+#[test]
+fn a_key_cannot_change_the_kind_of_a_denial() {
+    let (mut policy, shop) = (Policy::default(), name("shop.client"));
+    policy.apply(&Change::Revoke(Revocation::Name(shop)));
+    let revoked = policy.check_revocations(&Sender::new(shop, None)).unwrap_err().to_string();
+    let denied = Permissions::new(&shop, &[]).require(Access::Read, Resource::Key, &revoked).unwrap_err();
+    let kinds = [revoked, denied.to_string()].map(|text| DenialKind::of(&text));
+    assert_eq!(kinds, [DenialKind::Revoked, DenialKind::Permission]);
+}

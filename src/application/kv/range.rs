@@ -88,6 +88,11 @@ impl Range {
         }
     }
 
+    /// Returns whether this is the range of a single key.
+    pub(super) fn is_single(&self) -> bool {
+        self.end == End::Alone
+    }
+
     /// Returns whether all keys of the range begin with `prefix`.
     pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
         self.start.starts_with(prefix)

@@ -1,6 +1,6 @@
 //! Answers scans, counts and watches.
 
-use core::ops::Bound;
+use core::ops::{Bound, RangeInclusive};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -29,6 +29,7 @@ impl KeyValue {
                 encode_answer(&Ok(to_u64(count)))
             }
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
+            Query::Held { sessions, from } => encode_answer(&Ok(self.held(sessions, from))),
             Query::Watch { range, after } => encode_answer(&self.changes(range, seen.max(*after))),
         }
     }
@@ -65,6 +66,20 @@ impl KeyValue {
             page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(at, LogIndex::max);
         }
         Ok(page)
+    }
+
+    fn held(&self, sessions: &RangeInclusive<LogIndex>, from: &Bytes) -> Vec<&(LogIndex, Bytes)> {
+        let Some(tracked) = &self.tracked else { return Vec::new() };
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for (held @ (session, key), ()) in tracked.held.iter_from((*sessions.start(), from.clone())) {
+            let is_full = page.len() == Knob::ScanKeys.or(SCANNED_MAX) || bytes >= SCANNED_BYTES_MAX;
+            if is_full || !sessions.contains(session) {
+                break;
+            }
+            bytes += key.len();
+            page.push(held);
+        }
+        page
     }
 
     fn count(&self, range: &Range) -> usize {

@@ -7,6 +7,7 @@
 //! ```
 
 use super::SYSTEM_PREFIX;
+use crate::application::access::Grant;
 use crate::base::id::LogIndex;
 
 /// Kinds of keys that belong to a lock, an election, a semaphore, a barrier or a service.
@@ -22,7 +23,7 @@ pub(crate) fn queue(kind: &str, name: &str) -> String {
 }
 
 /// Returns the name of the queue to which a key belongs, and the length of that queue's prefix.
-pub(super) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
+pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
     let mut parts = key.strip_prefix(SYSTEM_PREFIX.as_bytes())?.splitn(3, |byte| *byte == b'/');
     let (kind, length, rest) = (str::from_utf8(parts.next()?).ok()?, parts.next()?, parts.next()?);
     let name = rest.get(..str::from_utf8(length).ok()?.parse().ok()?)?;
@@ -39,9 +40,10 @@ pub(crate) fn unescape(name: &str) -> String {
     name.replace("%2F", "/").replace("%25", "%")
 }
 
-/// Returns the prefix of one kind of keys of all groups whose names have a prefix.
-pub(super) fn groups(kind: &str, prefix: &str) -> String {
-    format!("{SYSTEM_PREFIX}{kind}/{}", escape(prefix))
+/// Returns the prefix of one kind of keys of all groups that a grant matches.
+pub(crate) fn groups(kind: &str, grant: &Grant) -> String {
+    let end = if grant.is_exact { "/" } else { "" };
+    format!("{SYSTEM_PREFIX}{kind}/{}{end}", escape(&grant.prefix))
 }
 
 /// Returns the name of the group to which a key belongs.

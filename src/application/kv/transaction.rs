@@ -1,5 +1,7 @@
 //! Transactions, range queries and their results.
 
+use core::ops::RangeInclusive;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -301,6 +303,14 @@ pub enum Query {
     },
     /// Returns the version of a key, as defined by [`Test::Version`]. The result is a `u64`.
     Version(Bytes),
+    /// Returns the next ephemeral keys, ordered by session. The result is a `Vec<(LogIndex, Bytes)>`, empty after the last.
+    #[non_exhaustive]
+    Held {
+        /// IDs of the first and the last session.
+        sessions: RangeInclusive<LogIndex>,
+        /// The lowest key to return of the first session.
+        from: Bytes,
+    },
 }
 
 impl Query {

@@ -144,7 +144,9 @@ impl<T: Replicated> Typed<T> {
 
 /// A later version might decode the request by the time that it is applied, so it is not passed on.
 fn undecodable() -> Denial {
-    Denial::new("this node cannot decode the request, so it cannot check its permissions; upgrade all nodes")
+    Denial::new(
+        "this node cannot decode the request, so it cannot check its permissions; it is for another state machine, or for a later version of this one",
+    )
 }
 
 fn encode(result: &impl serde::Serialize) -> Bytes {

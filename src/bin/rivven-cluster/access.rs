@@ -45,6 +45,21 @@ pub struct Cluster {
     pub node: Option<NodeFile>,
 }
 
+impl Cluster {
+    /// Opens a client with these credentials.
+    pub fn open(&self, credentials: &Credentials, timeout: Duration) -> Result<Client, Failure> {
+        let config = ClientConfig { addresses: self.addresses.clone(), timeout };
+        let client = Client::open(&Environment::for_client()?, credentials, config)?;
+        if let Some(lineage) = self.lineage {
+            client.expect_lineage(lineage);
+        }
+        if let Some(file) = &self.node {
+            file.direct(&client);
+        }
+        Ok(client)
+    }
+}
+
 impl Access {
     /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
     pub fn as_operator(&self) -> Access {
@@ -88,17 +103,12 @@ impl Access {
 
     /// Opens such a client with another timeout.
     pub fn client_with(&self, timeout: Duration) -> Result<Client, Failure> {
-        let Cluster { addresses, credentials, files, lineage, node } = self.cluster()?;
-        let environment = Environment::for_client()?;
-        let config = ClientConfig { addresses, timeout };
-        let client = Client::open(&environment, &credentials, config)?;
+        let cluster = self.cluster()?;
+        let client = cluster.open(&cluster.credentials, timeout)?;
+        let Cluster { credentials, files, node, .. } = cluster;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
-        if let Some(lineage) = lineage {
-            client.expect_lineage(lineage);
-        }
         let Some(file) = node else { return Ok(client) };
-        file.direct(&client);
         let asks = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.

@@ -1,6 +1,7 @@
 //! `certs`: creates the CA and the certificates of a cluster in one directory.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::node::Caller;
@@ -23,6 +24,9 @@ pub struct Options {
     /// IDs of the nodes, separated by commas.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3])]
     nodes: Vec<u64>,
+    /// Time until the certificates expire, such as `90d` [default: with the CA]. Repeat the command to renew them.
+    #[arg(long, value_parser = crate::values::certificate_ttl, value_name = "TIME")]
+    ttl: Option<u64>,
 }
 
 pub fn make(options: &Options) -> Result<(), Failure> {
@@ -42,6 +46,13 @@ pub fn make(options: &Options) -> Result<(), Failure> {
         Authority::protect(folder)?;
         println!("using the CA in {}", folder.display());
         authority
+    } else if let Some(lone) =
+        ["ca.pem", "ca.key"].map(|name| folder.join(name)).iter().find(|it| it.exists())
+    {
+        return Err(Failure(format!(
+            "{} would be overwritten by a new CA; put both ca.pem and ca.key there, or use another directory",
+            lone.display()
+        )));
     } else {
         let authority = Authority::generate(options.cluster.as_str())?;
         authority.write(folder)?;
@@ -50,21 +61,22 @@ pub fn make(options: &Options) -> Result<(), Failure> {
     };
     for node in &options.nodes {
         let id = NodeId::new(*node).ok_or_else(|| Failure("0 is not a node id: use 1 or more".to_owned()))?;
-        issue(&authority, &options.cluster, Caller::Node(id), folder, &format!("node-{node}"))?;
+        issue(&authority, options, Caller::Node(id), &format!("node-{node}"))?;
     }
-    issue(&authority, &options.cluster, Caller::Client, folder, "client")?;
-    issue(&authority, &options.cluster, Caller::Operator, folder, "operator")
+    issue(&authority, options, Caller::Client, "client")?;
+    issue(&authority, options, Caller::Operator, "operator")
 }
 
-fn issue(
-    authority: &Authority,
-    cluster: &ClusterName,
-    caller: Caller,
-    folder: &Path,
-    name: &str,
-) -> Result<(), Failure> {
-    let identity = Identity { caller, cluster: cluster.clone() };
-    let (certificate, key) = authority.issue_files(&identity, folder, name)?;
+fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -> Result<(), Failure> {
+    let identity = Identity { caller, cluster: options.cluster.clone() };
+    let credentials = match options.ttl.map(Duration::from_secs) {
+        Some(ttl) => {
+            authority.issue_named(caller.into(), options.cluster.clone(), SystemTime::now() + ttl)?
+        }
+        None => authority.issue(identity.clone())?,
+    };
+    let [certificate, key] = ["pem", "key"].map(|extension| options.out.join(name).with_extension(extension));
+    credentials.write(&certificate, &key)?;
     println!("created {} and {}, for {identity}", certificate.display(), key.display());
     Ok(())
 }

@@ -43,7 +43,7 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     for line in file.effective().lines() {
         println!("{}", redact(line));
     }
-    for note in tiny_sizes(&file) {
+    for note in tiny_sizes(&file).into_iter().chain(tiny_times(&file)) {
         eprintln!("note: {note}");
     }
     let mut problems = 0;
@@ -76,6 +76,24 @@ fn tiny_sizes(file: &NodeFile) -> Vec<String> {
     ];
     let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
     tiny.map(|(key, bytes)| format!("{key} is only {bytes} bytes; write `{bytes}MiB` if you mean that"))
+        .collect()
+}
+
+/// Describes the times in milliseconds that were probably meant as seconds.
+fn tiny_times(file: &NodeFile) -> Vec<String> {
+    let settings = &file.settings;
+    let times = [
+        ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
+        ("gossip.suspect_timeout_ms", settings.gossip.as_ref().and_then(|it| it.timing.suspicion_min)),
+        (
+            "partitioning.replica_lag_max_ms",
+            settings.partitioning.as_ref().map(|it| it.node.replicas.replica.lag_max),
+        ),
+    ];
+    let tiny = times
+        .into_iter()
+        .filter_map(|(key, time)| Some((key, time?.as_millis())).filter(|(_, millis)| *millis < 100));
+    tiny.map(|(key, millis)| format!("{key} is only {millis} ms; write `{millis}s` if you mean that"))
         .collect()
 }
 
@@ -120,7 +138,9 @@ fn check_host(file: &NodeFile, credentials: &Credentials) -> Vec<Finding> {
     }
     findings.push((format!("data_dir {}", runnable.data_dir.display()), check_data(file, &data)));
     if Authority::exists(authority) {
-        let signs = Authority::read(authority).map(|_| "it can sign joining nodes".to_owned());
+        let issued = Authority::read(authority).and_then(|it| it.issue(credentials.identity().clone()));
+        let signs =
+            issued.and_then(|it| it.trusted_by(credentials)).map(|_| "it can sign joining nodes".to_owned());
         findings.push((authority.display().to_string(), signs.map_err(|error| error.to_string())));
     }
     findings

@@ -11,7 +11,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Topics and records", &["topic", "produce", "consume", "group"]),
     (
         "Cluster administration",
-        &["member", "token", "certs", "access", "transfer", "leave", "node", "plan", "snapshot"],
+        &["member", "token", "certs", "access", "session", "transfer", "leave", "node", "plan", "snapshot"],
     ),
     (
         "Offline tools and recovery",

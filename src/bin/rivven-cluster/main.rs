@@ -47,6 +47,7 @@ mod recover;
 mod restore;
 mod resume;
 mod run;
+mod sessions;
 mod signals;
 mod snapshot;
 mod status;
@@ -89,6 +90,7 @@ enum Command {
     Join(join::JoinOptions),
     Token(token::Options),
     Access(policy::Options),
+    Session(sessions::Options),
     Certs(certs::Options),
     Check(check::Options),
     Run(run::Options),
@@ -241,6 +243,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Init(options) => join::init(&options).await,
         Command::Join(options) => join::join(&options).await,
         Command::Access(options) => policy::access(&options).await,
+        Command::Session(options) => sessions::session(&options).await,
         Command::Token(options) => token::token(&options).await,
         Command::Verify(options) => offline::verify(&options),
         Command::Backup(options) => backup::backup(&options).await,

@@ -113,9 +113,13 @@ const ALERTS: &[Alert] = &[
     ),
     critical(
         "RivvenCertificateExpires",
-        "(rivven_certificate_expires_timestamp_seconds > 0) - time() < 6 * 3600",
+        // A short-lived certificate that is renewed regularly counts only in the last quarter of its lifetime.
+        "(rivven_certificate_expires_timestamp_seconds > 0) - time() < 6 * 3600 unless \
+             (changes(rivven_certificate_expires_timestamp_seconds[6h]) > 0 and \
+             rivven_certificate_expires_timestamp_seconds - time() > \
+             max_over_time((rivven_certificate_expires_timestamp_seconds - time())[6h:1m]) / 4)",
         "0s",
-        "The certificate of the node or its CA expires within six hours. After that, peers reject the node.",
+        "The certificate of the node or its CA expires within six hours, and its renewal is due. After that, peers reject the node.",
         "Replace the certificate files. The node reloads them without a restart.",
     ),
     critical(

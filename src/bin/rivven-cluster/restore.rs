@@ -5,12 +5,14 @@ use std::io::{self, BufReader, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rivven_cluster::access::CertificateId;
 use rivven_cluster::access::Revocation;
 use rivven_cluster::config::{NodeFile, NodeFolder, OfflineError, RestoreOptions};
 use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Caller;
+use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::system_entropy;
 
 use crate::output::Failure;
@@ -178,6 +180,7 @@ fn confirm_and_restore(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
             config.display()
         );
+        note_missing_root(config);
     } else if !config.with_file_name("operator.pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
@@ -186,12 +189,34 @@ fn confirm_and_restore(
     }
     let operator = Revocation::Name(Caller::Operator.into());
     if survivor.policy().is_some_and(|policy| policy.revocations().any(|it| *it == operator)) {
-        println!(
-            "The name `operator` is revoked, so operator.pem does not work. Use the file of a named operator with --operator, or \
-             create one with `access issue`."
-        );
+        note_revoked_operator(config);
     }
     Ok(Outcome::Restored)
+}
+
+fn note_revoked_operator(config: &Path) {
+    match CertificateId::read(&config.with_file_name("operator.pem")) {
+        Ok((_, name)) if name.name().is_some() => {
+            println!("The name `operator` is revoked, so operator.pem is for {name}.")
+        }
+        Ok(_) | Err(_) => println!(
+            "The name `operator` is revoked, so operator.pem does not work. Use the file of a named operator with --operator, or \
+             create one with `access issue`."
+        ),
+    }
+}
+
+/// Warns if the restored node trusts nothing but an intermediate CA.
+fn note_missing_root(config: &Path) {
+    let (authority, trust) = (config.with_file_name("authority"), config.with_file_name("ca.pem"));
+    let is_copy = std::fs::read(&trust).ok() == std::fs::read(authority.join("ca.pem")).ok();
+    if is_copy && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
+        eprintln!(
+            "note: the node trusts only an intermediate CA; if other CAs have issued certificates for this cluster, append \
+             their root to {}",
+            trust.display()
+        );
+    }
 }
 
 /// Checks what can be checked before the confirmation.

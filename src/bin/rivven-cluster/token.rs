@@ -59,7 +59,7 @@ enum Action {
         /// Directory that contains ca.pem and ca.key.
         #[arg(long, value_name = "DIR")]
         authority: PathBuf,
-        /// Keep signing until interrupted.
+        /// Keep signing until interrupted, with the CA that is in the directory at the time.
         #[arg(long)]
         follow: bool,
     },
@@ -101,18 +101,29 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
         }
         Action::Sign { authority, follow, .. } => sign(&client, authority, *follow).await?,
     }
+    if matches!(action, Action::List { .. }) {
+        // A node of an earlier release cannot tell.
+        for id in client.stale_tokens().await.unwrap_or_default() {
+            eprintln!(
+                "note: token {id} is for a CA that is no longer trusted, so no node can join with it; create another one"
+            );
+        }
+    }
     client.close();
     Ok(())
 }
 
 async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
-    let (authority, mut reported) = (Authority::read(authority)?, String::new());
+    // A wrong path ends the command. Later, the files may be in the middle of their replacement.
+    Authority::read(authority)?;
+    let mut reported = String::new();
     loop {
-        match client.sign_pending_joins(&authority).await {
+        match async { client.sign_pending_joins(&Authority::read(authority)?).await }.await {
             Ok(nodes) if nodes.is_empty() && !follows => {
                 println!("no joining node is waiting for a certificate")
             }
             Ok(nodes) => {
+                reported.clear();
                 for node in nodes.iter() {
                     println!("signed the certificate of node {node}");
                 }

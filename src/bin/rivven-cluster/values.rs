@@ -5,42 +5,54 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use rivven_cluster::config::parse_size;
-
-/// Splits a whole number from its unit.
-fn with_unit(text: &str) -> Option<(u64, &str)> {
-    let (number, unit) =
-        text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    Some((number.parse().ok()?, unit.trim_start()))
-}
+use rivven_cluster::config::{QuantityError, parse_duration, parse_size};
 
 /// Longest duration, in seconds. It is as good as for ever, and overflows no deadline.
 const TWO_CENTURIES: u64 = 200 * 365 * 86_400;
 
 /// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let seconds = with_unit(text).and_then(|(number, unit)| match unit {
-        "" | "s" => Some(number),
-        "m" => Some(number.saturating_mul(60)),
-        "h" => Some(number.saturating_mul(3600)),
-        "d" => Some(number.saturating_mul(86_400)),
-        _ => None,
-    });
-    let time = seconds.map(|seconds| Duration::from_secs(seconds.min(TWO_CENTURIES)));
-    time.ok_or_else(|| "use a time such as `30s`, `5m`, `1h` or `7d`".to_owned())
+    parse_duration(text)
+        .map(|time| time.min(Duration::from_secs(TWO_CENTURIES)))
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a time from `MIN` to `MAX` seconds.
 pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
-    let seconds = Some(duration(text)?.as_secs()).filter(|seconds| (MIN..=MAX).contains(seconds));
+    let time = duration(text)?;
+    if time.subsec_nanos() > 0 {
+        return Err(QuantityError::Fraction("seconds").to_string());
+    }
+    let seconds = Some(time.as_secs()).filter(|seconds| (MIN..=MAX).contains(seconds));
     seconds
         .and_then(|seconds| seconds.try_into().ok())
         .ok_or_else(|| format!("{text} is not in {MIN}..={MAX} seconds"))
 }
 
+/// Like [`seconds`], for a time that is usually long. Warns if days or months were probably meant.
+pub fn long_time<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
+    let parsed = seconds::<T, MIN, MAX>(text)?;
+    let months = text.trim().strip_suffix('m').and_then(|number| number.trim_end().parse::<u32>().ok());
+    if let Some(number @ 1..=36) = months {
+        eprintln!(
+            "note: `{number}m` means minutes, like `{number}min`; for months, write `{}d`",
+            number * 30
+        );
+    } else if let Ok(number @ (1..3600 | 3650)) = text.trim().parse::<u32>() {
+        eprintln!("note: `{number}` means seconds, like `{number}s`; for days, write `{number}d`");
+    }
+    Ok(parsed)
+}
+
+/// Parses the lifetime of a certificate, in seconds.
+pub fn certificate_ttl(text: &str) -> Result<u64, String> {
+    const CENTURY: u64 = 100 * 366 * 86_400;
+    long_time::<u64, 1, CENTURY>(text)
+}
+
 /// Parses a size, as the file of a node does.
 pub fn size(text: &str) -> Result<u64, String> {
-    parse_size(text).ok_or_else(|| "use a size such as `1000000`, `500MB` or `2GiB`".to_owned())
+    parse_size(text).map_err(|error| error.to_string())
 }
 
 /// Parses a path that is to be created, and warns if it looks like the standard output or the home directory.
@@ -72,9 +84,10 @@ mod tests {
     fn durations_and_sizes_accept_units() {
         assert_eq!(["90", "5m", "7d"].map(seconds::<u32, 1, 604_800>), [Ok(90), Ok(300), Ok(604_800)]);
         assert!(
-            ["0", "8d", "5ms", "1.5h", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)
+            ["0", "8d", "5ms", "1.5s", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)
         );
-        assert_eq!(duration("99999999999999999d"), Ok(Duration::from_secs(TWO_CENTURIES)));
+        assert_eq!(duration("999999d"), Ok(Duration::from_secs(TWO_CENTURIES)));
+        assert!(duration("99999999999999999d").is_err());
         assert_eq!(["7", "2kB", "2 KiB", "1G"].map(size), [Ok(7), Ok(2000), Ok(2048), Ok(1 << 30)]);
         assert!(["1,5G", "GB", "1X", "99999999999T"].map(size).iter().all(Result::is_err));
     }

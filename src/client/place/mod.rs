@@ -75,6 +75,14 @@ impl Queue {
         };
         kv::system::queue(kind, name)
     }
+
+    /// Returns the kind and the name of the queue to which a key belongs.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn of_key(key: &[u8]) -> Option<(Queue, &str)> {
+        let name = str::from_utf8(kv::system::queue_of(key)?.0).ok()?;
+        let kinds = [Queue::Lock, Queue::Election, Queue::Semaphore, Queue::Barrier, Queue::Service];
+        kinds.into_iter().find(|kind| key.starts_with(kind.prefix(name).as_bytes())).map(|kind| (kind, name))
+    }
 }
 
 /// The condition under which a participant of a queue may proceed.

@@ -10,7 +10,7 @@
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
 //! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
 //! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on. The rest of
-//! its [lineage](crate::node::Lineage) follows from level 6 on.
+//! its [lineage](crate::node::Lineage) follows from level 6 on, with the sessions that are ended or claimed.
 
 mod dry_run;
 mod effect;
@@ -29,7 +29,7 @@ use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::lineage::{Descent, Lineage, Loss, Succession, last_id_before};
 use crate::cluster_state::session::{
-    Applied, Call, ClusterTime, ControlEntry, LEASES, Sessions, commands_only, time_of_cluster_entry,
+    Applied, Call, ClusterTime, ControlEntry, LEASES, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
 use crate::raft::{Change, Entry, Position};
@@ -302,9 +302,10 @@ impl ClusterState {
         let ((id, policy, owners), length) =
             rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let descent = rest.map(codec::decode).transpose().map_err(wrong)?;
+        let (descent, exceptions) =
+            rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
         let mut sessions = Sessions::of_table(table);
-        sessions.owners = owners;
+        sessions.owners = Owners::restore(owners, exceptions);
         Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy, descent }, state))
     }
 
@@ -391,13 +392,15 @@ fn write(
         codec::encode_into(rules, &mut bytes);
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
-    if id.is_some() || !policy.is_empty() || !sessions.owners.is_empty() {
-        codec::encode_into(&(enrollment, id, policy, &sessions.owners), &mut bytes);
+    let (owners, exceptions) = sessions.owners.stored();
+    let has_last_part = descent.is_some() || !exceptions.is_empty();
+    if id.is_some() || !policy.is_empty() || !owners.is_empty() || has_last_part {
+        codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    if let Some(descent) = descent {
-        codec::encode_into(descent, &mut bytes);
+    if has_last_part {
+        codec::encode_into(&(descent, exceptions), &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES } else { length };

@@ -48,6 +48,8 @@ pub(crate) enum ControlEntry {
     Reserved11(Reserved),
     /// Gives the cluster a lineage, with this ID unless it has one. Needs feature level 6.
     BeginLineage(ClusterId),
+    /// An operator ends sessions. Needs feature level [`ACCESS_CHANGES`](access::ACCESS_CHANGES).
+    EndSessions(super::Termination),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.

@@ -35,8 +35,13 @@ impl Lookahead {
     pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
         self.last = index;
         self.time = self.time.max(sessions.time).max(super::time_in(entry).unwrap_or_default());
+        if let Some(termination) = super::Termination::in_entry(entry) {
+            self.ends.extend(termination.sessions.into_iter().map(|session| (session, None)));
+        }
         let Some((stamp, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
-        if stamp.is_some_and(|stamp| !sessions.allows(&stamp, &ticket)) {
+        if sessions.owners.is_ended(ticket.session)
+            || stamp.is_some_and(|stamp| !sessions.allows(&stamp, &ticket))
+        {
             return false;
         }
         let known = self.ends.entry(ticket.session).or_insert(Some(ClusterTime::default()));

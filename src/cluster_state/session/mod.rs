@@ -58,9 +58,12 @@
 //! * A keep-alive also acknowledges responses, so that the session discards them.
 //!
 //! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it.
+//! From level 6, a restricted client has a quota, and [operators can end sessions](crate::guide::access#sessions).
 
 mod control;
 mod lookahead;
+mod oversight;
+mod owners;
 mod stamp;
 
 use core::time::Duration;
@@ -73,8 +76,14 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::control::ControlEntry;
 pub(crate) use self::lookahead::Lookahead;
+#[doc(hidden)]
+pub use self::oversight::Termination;
+pub use self::oversight::{Release, SessionSelector};
+pub(crate) use self::oversight::{SESSIONS_PER_PAGE, SessionPage};
+pub(crate) use self::owners::Owners;
+use self::owners::Use;
 pub(crate) use self::stamp::Stamp;
-use crate::application::access::Principal;
+use crate::application::access::{ACCESS_CHANGES, Principal};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::saturating_u64;
@@ -407,8 +416,7 @@ pub struct Sessions {
     open: SharedMap<LogIndex, Arc<Session>>,
     /// IDs of the same sessions, ordered by expiry.
     by_end: SharedMap<(ClusterTime, LogIndex), ()>,
-    /// Callers that opened the sessions, as far as the log has recorded them.
-    pub(crate) owners: SharedMap<LogIndex, Principal>,
+    pub(crate) owners: Owners,
 }
 
 /// A cached response, with the position of its command.
@@ -452,14 +460,12 @@ impl Sessions {
 
     /// Returns whether a caller may use a session.
     fn allows(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
-        stamp.may_use(self.owners.get(&ticket.session))
+        stamp.may_use(self.owners.owner_of(ticket.session))
     }
 
     /// Returns whether a session is known to belong to another caller.
-    ///
-    /// One without an owner may be the caller's own. To a restricted client, it looks expired, so that it opens another.
     pub(crate) fn is_foreign(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
-        self.owners.get(&ticket.session).is_some_and(|owner| !stamp.may_use(Some(owner)))
+        self.owners.owner_of(ticket.session).is_some_and(|owner| !stamp.may_use(Some(owner)))
     }
 
     /// Applies the log entry at `at` with the semantics of feature level 1.
@@ -501,12 +507,10 @@ impl Sessions {
                 answer: call(now, Call::Execute(None, caller, command)),
                 is_new: true,
             },
-            // The leader could not check this if it had not applied the opening of the session yet.
-            Record::Once(_, ticket, _) if stamp.is_some_and(|stamp| !self.allows(&stamp, &ticket)) => {
-                Applied::Expired
+            Record::Once(_, ticket, command) => {
+                self.once(at, ticket, stamp.as_ref(), level, command, &mut call)
             }
-            Record::Once(_, ticket, command) => self.once(at, ticket, caller, level, command, &mut call),
-            Record::Open(_, lifetime) => self.open(at.index, caller, lifetime, level, &mut call),
+            Record::Open(_, lifetime) => self.open(at.index, stamp.as_ref(), lifetime, level, &mut call),
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
                 let command = command.into_owned();
@@ -515,6 +519,9 @@ impl Sessions {
             }
             Record::Time(_) => Applied::Answered { at, answer: Bytes::new(), is_new: false },
             Record::Control(_, control) => {
+                if let ControlEntry::EndSessions(termination) = &control {
+                    self.terminate(termination);
+                }
                 call(now, Call::Control(&control));
                 Applied::Answered { at, answer: Bytes::new(), is_new: false }
             }
@@ -525,7 +532,7 @@ impl Sessions {
         &mut self,
         at: Position,
         ticket: Ticket,
-        caller: Option<&Principal>,
+        stamp: Option<&Stamp>,
         level: u16,
         command: &[u8],
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -536,10 +543,20 @@ impl Sessions {
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
         };
+        // The leader could not check the owner if it had not applied the opening of the session yet.
+        let allowed = self.owners.admit(ticket.session, stamp, !command.is_empty(), level);
+        match (allowed, session.answers.last_key_value()) {
+            (Use::Nothing, _) => return Applied::Expired,
+            (Use::Claim, Some((last, _))) => session.forget_below(last.saturating_add(1)),
+            (Use::Claim | Use::Extension | Use::Full, _) => {}
+        }
         let ends = now.after(Duration::from_millis(session.lifetime));
         let ended = core::mem::replace(&mut session.ends, ends);
         self.by_end.remove(&(ended, ticket.session));
         self.by_end.insert((ends, ticket.session), ());
+        if allowed == Use::Extension {
+            return Applied::Answered { at, answer: Bytes::new(), is_new: false };
+        }
         let only_renews = level >= LEASES && command.is_empty();
         if level >= SESSIONS_END || !only_renews {
             session.forget_below(ticket.oldest);
@@ -556,6 +573,7 @@ impl Sessions {
         if let Some(StoredAnswer { at, answer }) = session.answers.get(&ticket.number) {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
+        let caller = stamp.map(|stamp| &stamp.caller);
         let answer = call(now, Call::Execute(Some(ticket.session), caller, command));
         session.remember(ticket.number, at, answer.clone());
         Applied::Answered { at, answer, is_new: true }
@@ -564,13 +582,18 @@ impl Sessions {
     fn open(
         &mut self,
         id: LogIndex,
-        owner: Option<&Principal>,
+        stamp: Option<&Stamp>,
         lifetime: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let most = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
-        if self.open.len() >= most {
+        let free = most.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
+        let restricted = stamp.filter(|stamp| stamp.is_restricted && level >= ACCESS_CHANGES);
+        if restricted.is_some_and(|stamp| self.owners.is_at_quota(&stamp.caller, free, most)) {
+            return Applied::Expired;
+        }
+        if free == 0 {
             if level >= SESSIONS_END {
                 return Applied::Expired;
             }
@@ -580,8 +603,8 @@ impl Sessions {
         self.by_end.insert((ends, id), ());
         let session = Session { lifetime, ends, oldest: 0, answers: BTreeMap::new(), bytes: 0 };
         self.open.insert(id, Arc::new(session));
-        if let Some(owner) = owner {
-            self.owners.insert(id, *owner);
+        if let Some(stamp) = stamp {
+            self.owners.insert(id, stamp.caller);
         }
         Applied::Opened(id)
     }
@@ -615,7 +638,7 @@ impl Sessions {
     ) {
         self.by_end.remove(&(ends, id));
         self.open.remove(&id);
-        self.owners.remove(&id);
+        self.owners.remove(id);
         if level >= LEASES {
             call(self.time, Call::Ended(id));
         }
@@ -636,7 +659,7 @@ impl Sessions {
     /// Restores the sessions from the part that is stored in a snapshot.
     pub(crate) fn of_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
         let by_end = open.iter().map(|(id, session)| ((session.ends, *id), ())).collect();
-        Sessions { time, open, by_end, owners: SharedMap::default() }
+        Sessions { time, open, by_end, owners: Owners::default() }
     }
 }
 

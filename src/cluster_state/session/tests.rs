@@ -195,7 +195,7 @@ impl Leases {
                     Call::Execute(session, _, command) => {
                         (MachineCall::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
-                    Call::Control(_) => unreachable!("no test of sessions appends one"),
+                    Call::Control(_) => return Bytes::new(),
                 };
                 learned.push(news);
                 Bytes::from(answer)
@@ -380,4 +380,69 @@ fn renewal_also_acknowledges_responses() {
         let stored = leases.sessions.open.get(&session).unwrap().bytes;
         assert_eq!(stored > 0, level == LEASES, "an answer of {stored} bytes is left");
     }
+}
+
+const OPEN: Proposal = Proposal::Open { lifetime: Duration::from_secs(10) };
+
+impl Leases {
+    fn apply_restricted(&mut self, millis: u64, client: &str, proposal: &Proposal) -> Applied {
+        let stamp = Stamp { caller: client.parse().unwrap(), is_restricted: true };
+        self.apply_entry(&proposal.seal_into(&mut BytesMut::new(), ClusterTime(millis), Some(&stamp)))
+    }
+
+    fn open_all(&mut self, client: &str) -> Vec<LogIndex> {
+        let open = || {
+            if let Applied::Opened(id) = self.apply_restricted(0, client, &OPEN) { Some(id) } else { None }
+        };
+        core::iter::from_fn(open).collect()
+    }
+
+    fn terminate(&mut self, millis: u64, sessions: &[LogIndex], release: Release) {
+        let termination = Termination { sessions: sessions.to_vec(), release };
+        self.apply_entry(&ControlEntry::EndSessions(termination).seal(ClusterTime(millis)));
+    }
+}
+
+#[test]
+fn each_restricted_client_leaves_sessions_for_the_others() {
+    let mut leases = full(ACCESS_CHANGES);
+    assert_eq!(leases.apply(0, &OPEN), Applied::Expired);
+    let ended = Vec::from_iter((1..=to_u64(LEASES_MAX) / 16 + 100).map(LogIndex::new));
+    leases.terminate(0, &ended, Release::AtExpiry);
+    let first = leases.open_all("a.client");
+    assert_eq!((first.len(), leases.open_all("b.client").len()), (50, 25));
+    leases.terminate(0, &first, Release::AtExpiry);
+    assert_eq!(leases.open_all("a.client").len(), 38);
+    assert_eq!(leases.open(0, 1000).len(), 1000);
+
+    let (names, exceptions) = leases.sessions.owners.stored();
+    assert!(Owners::restore(names.clone(), exceptions.clone()) == leases.sessions.owners);
+}
+
+#[test]
+fn ended_session_refuses_renewals_and_keeps_its_keys_until_it_expires() {
+    let mut leases = Leases::at_level(ACCESS_CHANGES);
+    let sessions = leases.open(0, 2);
+    leases.terminate(1000, &sessions, Release::AtExpiry);
+    for proposal in [empty(sessions[0], 1, 0), once(sessions[0], 2, 0)] {
+        assert_eq!(leases.apply(2000, &proposal), Applied::Expired);
+    }
+    leases.terminate(3000, &sessions[1..], Release::UnsafeImmediate);
+    assert_eq!([3000, 9999, 10_000].map(|millis| leases.pass(millis)), [1, 1, 0]);
+    assert_eq!(leases.learned, [sessions[1], sessions[0]].map(MachineCall::Ended));
+    assert_eq!(leases.sessions.owners, Owners::default());
+}
+
+#[test]
+fn lease_without_an_owner_survives_a_restriction_and_discloses_no_answer() {
+    let mut leases = Leases::at_level(ACCESS_CHANGES);
+    let session = leases.open(0, 1)[0];
+    leases.apply(0, &once(session, 1, 0));
+    leases.apply_restricted(1, "other.client", &empty(session, Ticket::END, 9));
+    leases.apply_restricted(9000, "own.client", &empty(session, 2, 0));
+    assert_eq!(leases.pass(18_000), 1);
+    assert_eq!(leases.apply_restricted(18_000, "own.client", &once(session, 1, 0)), Applied::Expired);
+    let next = leases.apply_restricted(18_000, "own.client", &once(session, 3, 0));
+    assert!(matches!(next, Applied::Answered { is_new: true, .. }), "{next:?}");
+    assert_eq!(leases.apply_restricted(18_000, "other.client", &once(session, 3, 0)), Applied::Expired);
 }

@@ -3,6 +3,8 @@
 //! Each caller has its own rate limits, one for refusals and one for other requests. So a flood of refusals hides
 //! neither what other callers attempt, nor what the same caller achieves.
 
+mod topics;
+
 use core::fmt::{self, Write as _};
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -12,13 +14,15 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 
+use self::topics::TopicNames;
 use crate::application::access::PolicyError;
 use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
-use crate::cluster_state::session::Proposal;
+use crate::cluster_state::session::{Proposal, Release, Termination};
 use crate::node::backup::data::ExportRequest;
+use crate::node::protocol::request::AccessQuery;
 use crate::node::protocol::request::Direction;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::protocol::request::RemoteRequest;
@@ -166,13 +170,13 @@ impl Source {
     /// Notes what a request is, before the node takes it.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
         let (request, kind) = describe(request);
-        Audited { source: Arc::clone(self), request, kind }
+        Audited { source: Arc::clone(self), request, kind, topics: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
-        Audited { source: self, request: "connect".into(), kind: Logged::Nothing }
+        Audited { source: self, request: "connect".into(), kind: Logged::Nothing, topics: None }
             .write(Kind::Refusal, Err(reason));
     }
 }
@@ -182,6 +186,7 @@ pub(crate) struct Audited {
     source: Arc<Source>,
     request: Cow<'static, str>,
     kind: Logged,
+    topics: Option<TopicNames>,
 }
 
 /// Which results of a request are logged beside refusals, and how its answer is read.
@@ -194,6 +199,14 @@ enum Logged {
 }
 
 impl Audited {
+    /// Returns a question that the node must get before the request, and the receiver of its answer.
+    pub(super) fn ask_for_topics(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
+        if self.kind == Logged::Nothing {
+            return None;
+        }
+        Some((TopicNames::question(request)?, self.topics.insert(TopicNames::default()).clone()))
+    }
+
     pub(crate) fn end(mut self, reply: &Reply) {
         let kind = core::mem::replace(&mut self.kind, Logged::Nothing);
         if let Some(reason) = refusal_in(reply) {
@@ -207,7 +220,11 @@ impl Audited {
     fn write(&self, kind: Kind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
         if let Some(suppressed) = audit.admit(Some(sender.principal), kind) {
-            write(Some(sender), *address, &self.request, result, suppressed);
+            let mut request = self.request.to_string();
+            if let Some(topics) = &self.topics {
+                topics.append_to(&mut request);
+            }
+            write(Some(sender), *address, &request, result, suppressed);
         }
     }
 }
@@ -233,7 +250,9 @@ fn refusal_in(reply: &Reply) -> Option<String> {
 fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
     let failed = |reason: &dyn fmt::Display| format!("failed: {reason}");
     Some(match reply {
-        Reply::Rejected(Rejection::NotLeader { .. } | Rejection::Busy | Rejection::HandingOver) => {
+        Reply::Rejected(
+            Rejection::NotLeader { .. } | Rejection::NotFormed | Rejection::Busy | Rejection::HandingOver,
+        ) => {
             return None;
         }
         Reply::Rejected(rejection) => failed(rejection),
@@ -314,6 +333,15 @@ fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
         NodeRequest::Export(..) => ("continue an export".into(), Logged::Nothing),
         NodeRequest::Policy => ("read the access policy".into(), Logged::Plain),
         NodeRequest::ChangePolicy(change) => (text(TEXT_BYTES_MAX, change).into(), Logged::PolicyChange),
+        NodeRequest::EndSessions(Termination { sessions, release }) => {
+            let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
+            let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
+            (format!("end{when} the sessions {sessions}").into(), Logged::PolicyChange)
+        }
+        NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
+            ("list sessions".into(), Logged::Plain)
+        }
+        NodeRequest::Access(_) => ("ask about access".into(), Logged::Nothing),
         // A signer polls for these, and a join is logged with the address of the joining node.
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             ("read the joins".into(), Logged::Nothing)

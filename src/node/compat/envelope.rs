@@ -18,7 +18,9 @@ use crate::application::state_machine::stored::{DatabaseReader, Report, Resource
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::cluster_state::session::Termination;
 use crate::node::backup::data::{ExportRequest, ExportResult};
+use crate::node::protocol::request::AccessQuery;
 use crate::partition::upkeep::UpkeepResult;
 
 pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
@@ -68,6 +70,8 @@ pub(super) enum Tagged {
     DatabaseMeasured(Report, Resources),
     /// The data is the error.
     DatabaseUnreadable(DatabaseReader),
+    EndSessions(Termination),
+    Access(AccessQuery),
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

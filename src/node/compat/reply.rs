@@ -16,7 +16,12 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
         NodeReply::Lineage(lineage) => envelope::encode(lineage),
         NodeReply::Enrollment(response) => envelope::encode(response),
         NodeReply::Exported { key, result, data } => Tagged::Exported(*key, *result).encode_with_data(data),
-        NodeReply::Policy(policy) => envelope::encode(policy),
+        // Release 0.1.3 cannot decode exact grants, and ignores what follows the policy.
+        NodeReply::Policy(policy) => match policy.split_exact() {
+            (policy, exact) if exact.is_empty() => envelope::encode(&policy),
+            parts => envelope::encode(&parts),
+        },
+        NodeReply::Access(answer) => envelope::encode(answer),
         NodeReply::PolicyError(error) => envelope::encode(error),
         NodeReply::Exchanged(exchanged) => return Reply::of_exchanged(exchanged),
     };
@@ -31,6 +36,20 @@ impl Reply {
     pub(crate) fn node_answer<T: DeserializeOwned>(&self) -> Option<T> {
         let Reply::Answer { answer, .. } = self else { return None };
         envelope::decode(answer)
+    }
+
+    /// Decodes [`NodeReply::Policy`].
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn policy(&self) -> Option<crate::application::access::Policy> {
+        use crate::application::access::{Change, Policy};
+
+        let Some((mut policy, exact)) = self.node_answer::<(Policy, Vec<Change>)>() else {
+            return self.node_answer();
+        };
+        for change in &exact {
+            policy.apply(change);
+        }
+        Some(policy)
     }
 
     /// Decodes [`NodeReply::Exported`].

@@ -35,11 +35,10 @@ impl From<Request> for RemoteRequest {
 
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
-        // The server and the audit log go by the direction alone, so it must fit the questions.
-        let is_misplaced = match direction {
-            Direction::Write => exchange.deletions().next().is_some(),
-            Direction::Read => exchange.questions.iter().any(|(_, it)| it.question.is_of_producer()),
-        };
+        // The server, the audit log and the choice of a mailbox go by the direction alone, so it must fit the questions.
+        let mut questions = exchange.questions.iter();
+        let is_misplaced =
+            questions.any(|(_, it)| it.question.is_of_producer() != (direction == Direction::Write));
         return if is_misplaced {
             RemoteRequest::Illegal
         } else {
@@ -58,6 +57,8 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::Priority(priority) => NodeRequest::Priority(priority),
         Tagged::Policy => NodeRequest::Policy,
         Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
+        Tagged::EndSessions(termination) => NodeRequest::EndSessions(termination),
+        Tagged::Access(query) => NodeRequest::Access(query),
         Tagged::RoomIsBack
         | Tagged::Executed { .. }
         | Tagged::Audited(_)
@@ -89,6 +90,8 @@ impl NodeRequest {
             NodeRequest::Priority(priority) => Tagged::Priority(priority),
             NodeRequest::Policy => Tagged::Policy,
             NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
+            NodeRequest::EndSessions(termination) => Tagged::EndSessions(termination),
+            NodeRequest::Access(query) => Tagged::Access(query),
         })
     }
 }
@@ -112,12 +115,16 @@ impl Request {
         matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
     }
 
-    /// Returns whether this request changes the access policy or a join token.
+    /// Returns whether this request changes the access policy, a join token, or the sessions of others.
     pub(crate) fn changes_access(&self) -> bool {
         let Request::QueryStale { query } = self else { return false };
         matches!(
             Tagged::decode(query),
-            Some(Tagged::ChangePolicy(_) | Tagged::Enroll(EnrollmentRequest::Change(_)))
+            Some(
+                Tagged::ChangePolicy(_)
+                    | Tagged::EndSessions(_)
+                    | Tagged::Enroll(EnrollmentRequest::Change(_))
+            )
         )
     }
 

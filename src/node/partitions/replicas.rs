@@ -22,8 +22,8 @@ use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::request::NodeReply;
-use crate::node::requests::permissions::{check_records, fingerprint};
+use crate::node::protocol::request::{Direction, NodeReply};
+use crate::node::requests::permissions::{check_records, fingerprint, mailbox};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Output, Partitioning, Rejection, Reply};
@@ -271,6 +271,7 @@ impl ReplicaHost {
         cx: &mut Context,
         id: RequestId,
         sender: Arc<Sender>,
+        direction: Direction,
         mut exchange: Exchange,
     ) {
         let Some(replicas) = &mut self.replicas else {
@@ -279,8 +280,7 @@ impl ReplicaHost {
         if cx.raft.is_none() {
             return cx.refuse_request(id, Rejection::NotFormed);
         }
-        // A restricted client cannot reach another's mailbox, and gets a new one when its grants change.
-        exchange.session ^= fingerprint(cx, &sender, exchange.session);
+        exchange.session = mailbox(cx, &sender, direction, exchange.session);
         let check = |it: &Addressed| {
             let access = if it.question.is_write() { Access::Write } else { Access::Read };
             check_records(cx, &sender, access, it.partition)

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::{self, Policy, PolicyError, Sender};
-use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
-use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse};
-use crate::cluster_state::session::Proposal;
+use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
+use crate::cluster_state::enrollment::{AuthorityHash, EnrollmentRequest, EnrollmentResponse};
+use crate::cluster_state::session::{Proposal, SessionPage, SessionSelector, Termination};
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::{Health, Lineage, MachineStatus};
 use crate::partition::replicas::exchange::{Exchange, Exchanged};
@@ -88,6 +88,35 @@ pub(crate) enum NodeRequest {
     Policy,
     /// Change the access policy. The reply is [`Reply::Done`](crate::node::Reply::Done), or [`NodeReply::PolicyError`].
     ChangePolicy(access::Change),
+    /// End sessions. The reply is that of a change of the policy.
+    EndSessions(Termination),
+    Access(AccessQuery),
+}
+
+/// A question about callers and their access. New variants come last.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum AccessQuery {
+    /// The grants of the sender, with a linearizable read.
+    OwnGrants,
+    /// A page of sessions from an ID on, with a linearizable read at the leader, which alone knows the time.
+    Sessions(SessionSelector, LogIndex),
+    /// Whether this node has met a name or a certificate.
+    HasSeen(access::Revocation),
+    /// The names of topics, for the audit log.
+    TopicNames(Vec<TopicId>),
+    /// The CAs that the join tokens pin.
+    TokenAuthorities,
+}
+
+/// The answer to the [`AccessQuery`] of the same name.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum AccessAnswer {
+    /// `None` if the sender is unrestricted.
+    OwnGrants(Option<Vec<access::Grant>>),
+    Sessions(SessionPage),
+    HasSeen(bool),
+    TopicNames(Vec<(TopicId, String)>),
+    TokenAuthorities(Vec<(String, AuthorityHash)>),
 }
 
 /// The reply to a [`NodeRequest`] or to an exchange.
@@ -105,6 +134,7 @@ pub(crate) enum NodeReply<'a> {
     },
     Policy(&'a Policy),
     PolicyError(&'a PolicyError),
+    Access(&'a AccessAnswer),
     Exchanged(&'a Exchanged),
 }
 

@@ -10,7 +10,7 @@ use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
 use crate::cluster_state::session::{Proposal, Stamp};
 use crate::node::context::Context;
-use crate::node::protocol::request::Submitted;
+use crate::node::protocol::request::{Direction, Submitted};
 use crate::node::{Caller, Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
@@ -78,7 +78,11 @@ fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> O
 }
 
 /// Returns the grants of a sender. A node that is no member has those of a client without a name.
-fn grants_of<'a>(cx: &Context, policy: &'a Policy, sender: &Sender) -> Option<&'a [Grant]> {
+pub(in crate::node) fn grants_of<'a>(
+    cx: &Context,
+    policy: &'a Policy,
+    sender: &Sender,
+) -> Option<&'a [Grant]> {
     let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
     let is_member = || node == cx.config.id || cx.membership().is_some_and(|members| members.has_known(node));
     policy.grants_of(&Caller::Client.into()).filter(|_| !is_member())
@@ -104,7 +108,7 @@ fn check_topic_command(cx: &Context, permissions: &Permissions<'_>, command: &Co
     } else {
         topic_of(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
     };
-    spec.map_or(Ok(()), |spec| permissions.require(Access::Write, Resource::Topic, &spec.name))
+    spec.map_or(Ok(()), |spec| permissions.require_name(Access::Write, Resource::Topic, &spec.name))
 }
 
 /// Checks a query that is about to run on the applied state.
@@ -133,7 +137,7 @@ pub(in crate::node) fn check_records(
     let Some(permissions) = permissions_of(cx, &cx.access.policy, sender) else { return Ok(()) };
     let topic =
         cx.metadata().topic(partition.topic).ok_or(PartitionRequestError::PartitionUnknown(partition))?;
-    let allowed = permissions.require(access, Resource::Topic, &topic.spec.name);
+    let allowed = permissions.require_name(access, Resource::Topic, &topic.spec.name);
     allowed.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
 }
 
@@ -143,8 +147,22 @@ pub(in crate::node) fn fingerprint(cx: &Context, sender: &Sender, session: u64) 
         Ok(()) => grants_of(cx, &cx.access.policy, sender),
         Err(_) => Some(&[]),
     };
-    let Some(grants) = grants else { return 0 };
+    grants.map_or(0, |grants| keyed_hash(cx, session, &(sender.principal, grants)))
+}
+
+/// Returns the mailbox for a session of exchanges. A restricted client cannot reach that of another name.
+///
+/// A consumer gets a new one when its access changes, because the old one may hold records. That of a producer holds only
+/// the results of its writes, which it must learn whatever becomes of its grants.
+pub(in crate::node) fn mailbox(cx: &Context, sender: &Sender, direction: Direction, session: u64) -> u64 {
+    match direction {
+        Direction::Read => session ^ fingerprint(cx, sender, session),
+        Direction::Write => keyed_hash(cx, session, &sender.principal),
+    }
+}
+
+fn keyed_hash(cx: &Context, session: u64, value: &impl serde::Serialize) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
-    hasher.write(&codec::encode(&(sender.principal, grants)));
+    hasher.write(&codec::encode(value));
     hasher.finish() | 1
 }

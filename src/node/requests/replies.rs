@@ -28,6 +28,7 @@ use crate::application::access::Sender;
 use crate::application::state_machine::QueryContext;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::payload;
+use crate::node::protocol::request::AccessQuery;
 use crate::node::{Limits, Reply};
 
 /// Maximum number of bytes of answers to commands in one turn.
@@ -59,6 +60,8 @@ pub(in crate::node) enum ReadRequest {
     State(Query),
     /// The access policy.
     Policy,
+    /// A question of this sender about access.
+    Access(Arc<Sender>, AccessQuery),
     /// The applied index.
     Applied,
     /// The complete metadata.
@@ -88,6 +91,7 @@ impl ReadRequest {
             ReadRequest::State(query) => query.bytes.len(),
             ReadRequest::Applied
             | ReadRequest::Policy
+            | ReadRequest::Access(..)
             | ReadRequest::Metadata
             | ReadRequest::News { .. }
             | ReadRequest::Status

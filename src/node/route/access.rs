@@ -1,17 +1,26 @@
-//! Changes the access policy, and passes the changes in the log on to the checks.
+//! Changes the access policy, ends sessions, and answers questions about both.
 
-use crate::application::access::{Change, Policy, PolicyError, Sender};
+use std::sync::Arc;
+
+use crate::application::access::{
+    ACCESS_CHANGES, ACCESS_CONTROL, Change, Policy, PolicyError, Revocation, Sender,
+};
 use crate::application::state_machine::StateMachine;
-use crate::base::id::RequestId;
-use crate::cluster_state::session::ControlEntry;
-use crate::node::protocol::request::NodeReply;
+use crate::base::id::{RequestId, TopicId};
+use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
+use crate::node::requests::authority::{Rank, check_sender};
+use crate::node::requests::permissions::grants_of;
+use crate::node::requests::replies::ReadRequest;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Node, Rejection};
+use crate::node::{Node, Rejection, Reply};
 use crate::raft::{self, Persist};
 
 /// Maximum number of changes that are appended and not applied. They do not count as proposals, so that no client can
 /// hold up its own revocation.
 const PENDING_MAX: usize = 64;
+/// Maximum number of topics that one line of the audit log names.
+const TOPIC_NAMES_MAX: usize = 64;
 
 impl Change {
     /// Returns the change in a log entry.
@@ -45,18 +54,12 @@ impl<S: StateMachine> Node<S> {
 
     /// Appends an operator's change of the policy. The reply follows when it is applied.
     pub(in crate::node) fn change_policy(&mut self, id: RequestId, operator: &Sender, change: Change) {
+        if let Err(reply) = self.admit_change(change.level()) {
+            return self.cx.reply(id, reply);
+        }
         let cx = &mut self.cx;
-        if !cx.leads() {
-            return cx.refuse_request(id, cx.not_leader());
-        }
-        let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
-        let is_busy = cx.access.pending.len() >= PENDING_MAX || self.state.leaving.is_closed();
-        if is_busy || (may_be_behind && !cx.has_access_control()) {
-            return cx.refuse_request(id, Rejection::Busy);
-        }
         let is_member = |node| cx.membership().is_some_and(|members| members.contains(node));
-        let checked = cx.has_access_control().then(|| cx.access.policy.check(operator, &change, is_member));
-        if let Err(error) = checked.unwrap_or(Err(PolicyError::FeatureLevel)) {
+        if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
             return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
         }
         let (command, before) =
@@ -66,5 +69,76 @@ impl<S: StateMachine> Node<S> {
         if cx.last_index() > before {
             cx.access.append(cx.last_index(), change);
         }
+    }
+
+    /// Appends an operator's end of sessions. The reply follows when it is applied.
+    pub(super) fn end_sessions(&mut self, id: RequestId, termination: Termination) {
+        if termination.sessions.len() > SESSIONS_PER_PAGE {
+            return self.cx.refuse_request(id, Rejection::Forbidden);
+        }
+        if let Err(reply) = self.admit_change(ACCESS_CHANGES) {
+            return self.cx.reply(id, reply);
+        }
+        let command = ControlEntry::EndSessions(termination).seal(self.cx.cluster_time());
+        self.cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+    }
+
+    /// Checks that this node can append an entry that needs a feature level.
+    fn admit_change(&mut self, level: u16) -> Result<(), Reply> {
+        let cx = &mut self.cx;
+        if !cx.leads() {
+            return Err(cx.reject(cx.not_leader()));
+        }
+        let has_level =
+            cx.metadata().feature_level() >= level || (level == ACCESS_CONTROL && cx.has_access_control());
+        let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        let is_busy = cx.access.pending.len() >= PENDING_MAX || self.state.leaving.is_closed();
+        if is_busy || (may_be_behind && !has_level) {
+            return Err(cx.reject(Rejection::Busy));
+        }
+        if !has_level {
+            return Err(cx.node_reply(&NodeReply::PolicyError(&PolicyError::below(level))));
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_access_query(&mut self, id: RequestId, sender: &Arc<Sender>, query: AccessQuery) {
+        match query {
+            AccessQuery::Sessions(..) if !self.cx.leads() => self.cx.refuse_request(id, self.cx.not_leader()),
+            AccessQuery::OwnGrants | AccessQuery::Sessions(..) => {
+                self.handle_query(id, ReadRequest::Access(Arc::clone(sender), query));
+            }
+            AccessQuery::HasSeen(_) | AccessQuery::TopicNames(_) | AccessQuery::TokenAuthorities => {
+                let reply = self.answer_access(sender, &query);
+                self.cx.reply(id, reply);
+            }
+        }
+    }
+
+    pub(super) fn answer_access(&mut self, sender: &Sender, query: &AccessQuery) -> Reply {
+        // A linearizable read may have brought a revocation.
+        if let Err(rejection) = check_sender(&self.cx, sender, Rank::Client) {
+            return self.cx.reject(rejection);
+        }
+        let (cx, state) = (&self.cx, &self.cx.cluster_state);
+        let answer = match query {
+            AccessQuery::OwnGrants => {
+                AccessAnswer::OwnGrants(grants_of(cx, state.policy(), sender).map(Vec::from))
+            }
+            AccessQuery::Sessions(selector, from) => {
+                AccessAnswer::Sessions(state.session_table().page(*selector, *from, cx.cluster_time()))
+            }
+            AccessQuery::HasSeen(subject) => {
+                let has_session =
+                    matches!(subject, Revocation::Name(name) if state.session_table().owners.count(name) > 0);
+                AccessAnswer::HasSeen(has_session || cx.access.seen.contains(subject))
+            }
+            AccessQuery::TopicNames(topics) => {
+                let name = |id: &TopicId| Some((*id, cx.metadata().topic(*id)?.spec.name.clone()));
+                AccessAnswer::TopicNames(topics.iter().take(TOPIC_NAMES_MAX).filter_map(name).collect())
+            }
+            AccessQuery::TokenAuthorities => AccessAnswer::TokenAuthorities(state.enrollment().authorities()),
+        };
+        cx.node_reply(&NodeReply::Access(&answer))
     }
 }

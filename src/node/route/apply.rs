@@ -191,7 +191,7 @@ impl<S: StateMachine> Node<S> {
             }
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
-            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) => {}
+            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) | ControlEntry::EndSessions(_) => {}
         }
     }
 

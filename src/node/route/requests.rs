@@ -32,6 +32,7 @@ impl<S: StateMachine> Node<S> {
             }
             Requester::Named(sender) => sender,
         };
+        self.cx.access.seen.note(&sender);
         let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
         match allowed.and_then(|()| self.state.other_clusters.check_request(&self.cx, &request)) {
             Ok(()) => self.serve_request(id, sender, request),
@@ -64,8 +65,8 @@ impl<S: StateMachine> Node<S> {
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_ask(cx, id, sender, partition, epoch, request)
             }
-            RemoteRequest::Exchange(_, exchange) => {
-                state.replica_host.handle_exchange(cx, id, sender, exchange)
+            RemoteRequest::Exchange(direction, exchange) => {
+                state.replica_host.handle_exchange(cx, id, sender, direction, exchange)
             }
             RemoteRequest::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
@@ -92,7 +93,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Serves a request to the node itself instead of its state machine.
-    fn serve_node_request(&mut self, id: RequestId, sender: &Sender, request: NodeRequest) {
+    fn serve_node_request(&mut self, id: RequestId, sender: &Arc<Sender>, request: NodeRequest) {
         let reply = match request {
             NodeRequest::Health => self.health_reply(),
             NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.lineage())),
@@ -112,6 +113,8 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
             NodeRequest::Policy => return self.handle_query(id, ReadRequest::Policy),
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
+            NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
+            NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
             NodeRequest::Export(key, request) => {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);
             }

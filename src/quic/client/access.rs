@@ -2,16 +2,18 @@
 
 use core::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Client, Wire};
 use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
+use crate::base::id::LogIndex;
 use crate::client::ClientError;
-use crate::node::Reply;
-use crate::node::protocol::request::NodeRequest;
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+use crate::node::{Rejection, Reply};
 
-/// Maximum time to wait for the certificate of one member.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time to wait for one member.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a request about the access policy failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -38,7 +40,57 @@ impl Client {
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.carry_out(|| NodeRequest::Policy.into()).await?;
         let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
-        Ok(reply.node_answer().ok_or(PolicyError::FeatureLevel)?)
+        Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
+    }
+
+    /// Returns the grants of this client, or `None` if it is unrestricted. Any certificate may ask for this.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
+    pub async fn own_grants(&self) -> Result<Option<Vec<Grant>>, ClientError> {
+        let (_, answer) = self.ask_about_access(AccessQuery::OwnGrants).await?;
+        let AccessAnswer::OwnGrants(grants) = answer else { return Err(ClientError::unexpected(&answer)) };
+        Ok(grants)
+    }
+
+    /// Returns whether a member has had a request with this name or certificate since it started, or the name has a session.
+    ///
+    /// Use it to detect a misspelt name. Members that are down, or run a release before 0.1.4, have seen nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node can be reached.
+    pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
+        let mut asked = JoinSet::new();
+        for address in
+            self.members_of_any_node().await?.members.into_iter().filter_map(|member| member.address)
+        {
+            let (client, request) =
+                (self.with_timeout(MEMBER_TIMEOUT), NodeRequest::Access(AccessQuery::HasSeen(subject)));
+            asked.spawn(async move { client.request(&address, request.into()).await });
+        }
+        while let Some(answered) = asked.join_next().await {
+            match answered {
+                Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
+                Ok(Ok(reply)) if matches!(reply.node_answer(), Some(AccessAnswer::HasSeen(true))) => {
+                    return Ok(true);
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the answer to a question, with the index that the node had applied.
+    pub(super) async fn ask_about_access(
+        &self,
+        query: AccessQuery,
+    ) -> Result<(LogIndex, AccessAnswer), ClientError> {
+        let reply = self.carry_out(|| NodeRequest::Access(query.clone()).into()).await?;
+        let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
+        let outdated = || ClientError::NotUpgraded("it needs release 0.1.4 on all nodes".to_owned());
+        Ok((applied, reply.node_answer().ok_or_else(outdated)?))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -50,6 +102,24 @@ impl Client {
     /// Fails if the name is not that of a client, if the policy would exceed a limit, or like [`Client::policy`].
     pub async fn restrict(&self, client: Principal, grants: Vec<Grant>) -> Result<(), AccessError> {
         self.change_policy(Change::Restrict(client, grants)).await
+    }
+
+    /// Adds grants to those of a restricted client. One that has none of its own starts with a copy of those of `client`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client has full access, below feature level 6, or like [`Client::restrict`].
+    pub async fn grant(&self, client: Principal, grants: Vec<Grant>) -> Result<(), AccessError> {
+        self.change_policy(Change::Grant(client, grants)).await
+    }
+
+    /// Removes those grants of a restricted client that equal one of these. It does not narrow a wider grant.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::grant`].
+    pub async fn withdraw(&self, client: Principal, grants: Vec<Grant>) -> Result<(), AccessError> {
+        self.change_policy(Change::Withdraw(client, grants)).await
     }
 
     /// Removes the grants of a client. It then has those of `client`, or else full access.
@@ -80,8 +150,7 @@ impl Client {
         let Wire::Quic(connections) = &self.shared.wire else { return Ok(()) };
         for member in self.members_of_any_node().await?.members {
             let Some(address) = &member.address else { continue };
-            if timeout(HANDSHAKE_TIMEOUT, connections.certificate_at(address)).await == Ok(Some(certificate))
-            {
+            if timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await == Ok(Some(certificate)) {
                 return Err(PolicyError::Member(member.node).into());
             }
         }
@@ -97,13 +166,18 @@ impl Client {
         self.change_policy(Change::Reinstate(revocation)).await
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     async fn change_policy(&self, change: Change) -> Result<(), AccessError> {
-        match self.carry_out(|| NodeRequest::ChangePolicy(change.clone()).into()).await? {
+        self.change_access(change.level(), NodeRequest::ChangePolicy(change)).await
+    }
+
+    /// Sends a request that appends an entry of this feature level.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+    pub(super) async fn change_access(&self, level: u16, request: NodeRequest) -> Result<(), AccessError> {
+        match self.carry_out(|| request.clone().into()).await? {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
             reply @ Reply::Answer { .. } => {
-                Err(reply.node_answer().unwrap_or(PolicyError::FeatureLevel).into())
+                Err(reply.node_answer().unwrap_or(PolicyError::below(level)).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

@@ -40,7 +40,8 @@ impl Client {
         let (endpoint, renewable) = endpoint::open(environment, credentials, &EndpointRole::Client)?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
-        let connections = Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials);
+        let connections =
+            Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, renewal.clone());
         Ok(Client::over(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))
     }
 

@@ -1,56 +1,32 @@
 //! The QUIC connections of a client.
 //!
-//! The client keeps one connection to each node that it uses, with one stream for requests. Requests are numbered and
-//! are answered in any order. A node processes a limited number of requests per stream at a time, so long polls use
-//! separate streams and never delay a write. Exchanges of records have a stream for each direction, with a low priority.
+//! The client keeps one [connection](super::node_connection) to each node that it uses.
+//!
+//! A node that refuses the client's certificate is dialled once a second. Requests wait for that dial, and do not fail with
+//! the earlier refusal. So each denial is current, and a caller that retries at once does not spin.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use quinn::{AsyncUdpSocket, VarInt};
-use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::expectations::Expectations;
+use super::node_connection::{Dialer, Slot, Traffic};
 use super::request_stream::RequestStream;
-use crate::application::access::{CertificateId, Sender};
-use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::application::access::{CertificateId, DenialKind, Sender};
+use crate::base::id::{ClusterName, PeerName};
 use crate::base::primitives::lock;
 use crate::client::Failure;
-use crate::node::protocol::request::Direction;
-use crate::node::{Caller, Members, Request};
-use crate::quic::Credentials;
+use crate::node::{Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
-use crate::quic::connection::dial::DialError;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::trust::sender_of;
-use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
-
-/// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
-/// streams in all.
-const LONG_POLL_STREAMS_MAX: usize = 3;
+use crate::quic::signal::Signal;
+use crate::quic::{CertificateReloader, Credentials};
 
 /// Reason for the failure of an attempt of a closed client.
 pub(super) const CLOSED: &str = "the client was closed";
-
-/// The kinds of requests that have streams of their own.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Traffic {
-    Requests,
-    LongPolls,
-    Exchanges(Direction),
-}
-
-impl Traffic {
-    pub(super) fn of(request: &Request) -> Traffic {
-        match (request.direction(), matches!(request, Request::Ask { .. })) {
-            (Some(direction), false) => Traffic::Exchanges(direction),
-            (Some(Direction::Read), true) => Traffic::LongPolls,
-            _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
-            _ => Traffic::Requests,
-        }
-    }
-}
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
@@ -59,64 +35,13 @@ pub(super) struct Connections {
     socket: Weak<dyn AsyncUdpSocket>,
     /// The credentials with which the client was opened.
     initial: Credentials,
+    reloader: CertificateReloader,
+    generation: Signal<u64>,
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
-    node_connections: Mutex<BTreeMap<PeerName, Slot>>,
+    node_connections: Mutex<BTreeMap<PeerName, Arc<Slot>>>,
     /// Reason of the last failed dial of each address that was not reached since.
     failures: Arc<Mutex<BTreeMap<PeerName, String>>>,
-}
-
-/// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
-type Slot = Arc<AsyncMutex<NodeConnection>>;
-
-#[derive(Default)]
-struct NodeConnection {
-    /// The node that has answered at this address.
-    node: Option<NodeId>,
-    request_stream: Option<RequestStream>,
-    /// Other streams of the connection, for long polls.
-    news: Vec<RequestStream>,
-    exchanges: BTreeMap<Direction, RequestStream>,
-    /// Time and reason of the last failed dial.
-    failure: Option<(Instant, DialError)>,
-}
-
-impl NodeConnection {
-    /// Returns a stream of the connection of `first` for this traffic.
-    async fn stream_for(&mut self, traffic: Traffic, first: RequestStream) -> Result<RequestStream, Failure> {
-        match traffic {
-            Traffic::Requests => Ok(first),
-            Traffic::LongPolls => self.long_poll_stream(&first).await,
-            Traffic::Exchanges(direction) => match self.exchanges.get(&direction).filter(|it| it.is_open()) {
-                Some(open) => Ok(open.clone()),
-                None => {
-                    let opened = first.open_another(BULK_PRIORITY).await.map_err(Failure::NotSent)?;
-                    self.exchanges.insert(direction, opened.clone());
-                    Ok(opened)
-                }
-            },
-        }
-    }
-
-    /// Picks the least loaded stream for long polls, or opens another one.
-    async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
-        self.news.retain(RequestStream::is_open);
-        let free = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
-        if let Some(free) =
-            free.filter(|free| self.news.len() >= LONG_POLL_STREAMS_MAX || free.waiting() == 0)
-        {
-            return Ok(free.clone());
-        }
-        let next = first.open_another(0).await.map_err(Failure::NotSent)?;
-        self.news.push(next.clone());
-        Ok(next)
-    }
-}
-
-impl From<DialError> for Failure {
-    fn from(DialError { reason, is_refused }: DialError) -> Failure {
-        if is_refused { Failure::Refused(reason) } else { Failure::NotSent(reason) }
-    }
 }
 
 impl Connections {
@@ -124,8 +49,11 @@ impl Connections {
         endpoint: Endpoint,
         socket: Weak<dyn AsyncUdpSocket>,
         credentials: &Credentials,
+        reloader: CertificateReloader,
     ) -> Connections {
         Connections {
+            reloader,
+            generation: endpoint.generation.clone(),
             endpoint: Mutex::new(Some(endpoint)),
             socket,
             initial: credentials.clone(),
@@ -162,20 +90,75 @@ impl Connections {
         Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
 
+    /// Sends a request on a stream, and waits for its reply.
+    pub(super) async fn ask(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
+        let outcome = stream.ask(request).await;
+        let is_refused = match &outcome {
+            Ok(Reply::Rejected(Rejection::Denied(reason))) => DenialKind::of(reason) == DenialKind::Revoked,
+            Err(Failure::Refused(_)) => true,
+            Ok(_) | Err(_) => false,
+        };
+        if is_refused {
+            Box::pin(self.check_current(stream.generation())).await?;
+        }
+        outcome
+    }
+
+    /// Checks that a certificate which a node has refused is still the client's. Otherwise the request can be retried.
+    async fn check_current(&self, generation: u64) -> Result<(), Failure> {
+        if self.generation.get() == generation {
+            self.reloader.refresh().await;
+        }
+        if self.generation.get() == generation {
+            return Ok(());
+        }
+        Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))
+    }
+
     /// Returns a stream for a request to this address, unless there is no connection by `connected_by`.
+    ///
+    /// At a node that has refused the client, it waits until `deadline`.
     pub(super) async fn stream_to(
         &self,
         address: &PeerName,
         connected_by: Instant,
+        deadline: Instant,
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
         match self.open_stream(address, traffic) {
             Some(request_stream) => Ok(request_stream),
             // The box keeps the state of a dial out of the future of every request.
-            None => Box::pin(timeout_at(connected_by, self.request_stream(address, traffic)))
-                .await
-                .unwrap_or_else(|_| Err(Failure::NotSent(self.why_unconnected(address)))),
+            None => Box::pin(self.new_stream(address, connected_by, deadline, traffic)).await,
         }
+    }
+
+    async fn new_stream(
+        &self,
+        address: &PeerName,
+        mut connected_by: Instant,
+        deadline: Instant,
+        traffic: Traffic,
+    ) -> Result<RequestStream, Failure> {
+        let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
+        let (began, generation) = (Instant::now(), self.generation.get());
+        let unconnected = |_| Failure::NotSent(self.why_unconnected(address));
+        let refusal =
+            timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.refusal(generation, began);
+        if let Some((dials_at, refusal)) = refusal {
+            self.check_current(generation).await?;
+            let renewed = self.generation.wait_for(|current| (current != generation).then_some(()));
+            if timeout_at(dials_at.min(deadline), renewed).await.is_err() && dials_at >= deadline {
+                return Err(refusal.into());
+            }
+            connected_by = deadline;
+        }
+        let stream = timeout_at(connected_by, self.request_stream(slot, address, began, traffic))
+            .await
+            .map_err(unconnected)?;
+        if matches!(stream, Err(Failure::Refused(_))) {
+            self.check_current(generation).await?;
+        }
+        stream
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
@@ -220,68 +203,37 @@ impl Connections {
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
-    async fn request_stream(&self, address: &PeerName, traffic: Traffic) -> Result<RequestStream, Failure> {
-        let slot = {
-            let mut node_connections = lock(&self.node_connections);
-            Arc::clone(node_connections.entry(address.clone()).or_default())
-        };
-        let began = Instant::now();
-        let mut node_connection = Arc::clone(&slot).lock_owned().await;
+    async fn request_stream(
+        &self,
+        slot: Arc<Slot>,
+        address: &PeerName,
+        began: Instant,
+        traffic: Traffic,
+    ) -> Result<RequestStream, Failure> {
+        let mut node_connection = slot.lock_owned().await;
         if let Some(request_stream) = node_connection.request_stream.clone().filter(RequestStream::is_open) {
             return node_connection.stream_for(traffic, request_stream).await;
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
-        if let Some((_, dial_error)) = node_connection.failure.as_ref().filter(|(failed, _)| *failed >= began)
+        if let Some((_, error)) = node_connection.failure(self.generation.get()).filter(|(at, _)| *at > began)
         {
-            return Err(dial_error.clone().into());
+            return Err(error.into());
         }
-        let endpoint = self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?;
-        let connecting =
-            connect(endpoint, address.clone(), self.cluster.clone(), lock(&self.expectations).clone());
+        let dialer = Dialer {
+            endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?,
+            address: address.clone(),
+            cluster: self.cluster.clone(),
+            expectations: lock(&self.expectations).clone(),
+        };
         let (failures, address) = (Arc::clone(&self.failures), address.clone());
         let connecting = tokio::spawn(async move {
-            let connected = connecting.await;
-            {
-                let mut failures = lock(&failures);
-                match &connected {
-                    Ok(_) => _ = failures.remove(&address),
-                    Err(dial_error) => _ = failures.insert(address, dial_error.reason.clone()),
-                }
-            }
-            match connected {
-                Ok((node, request_stream)) => {
-                    node_connection.node = Some(node);
-                    node_connection.request_stream = Some(request_stream.clone());
-                    node_connection.stream_for(traffic, request_stream).await
-                }
-                Err(dial_error) => {
-                    node_connection.failure = Some((Instant::now(), dial_error.clone()));
-                    Err(dial_error.into())
-                }
-            }
+            let dialed = dialer.dial(&mut node_connection).await;
+            match &dialed {
+                Ok(_) => lock(&failures).remove(&address),
+                Err(error) => lock(&failures).insert(address, error.reason.clone()),
+            };
+            node_connection.stream_for(traffic, dialed?).await
         });
         connecting.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
     }
-}
-
-async fn connect(
-    endpoint: Endpoint,
-    address: PeerName,
-    cluster: ClusterName,
-    expectations: Expectations,
-) -> Result<(NodeId, RequestStream), DialError> {
-    let connection = expectations.dial(&endpoint, &address, &cluster).await?;
-    let identity = identify(&connection, &cluster).map_err(|hang_up| hang_up.to_string())?;
-    let Caller::Node(node) = identity.caller else {
-        let hang_up = CloseReason::NotANode(identity.to_string());
-        hang_up.close(&connection);
-        return Err(hang_up.to_string().into());
-    };
-    let trusted = endpoint
-        .trust
-        .admit(&connection)
-        .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
-    let stream = RequestStream::open(connection, trusted).await?;
-    expectations.check(&stream).await?;
-    Ok((node, stream))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::connections::Traffic;
+use super::node_connection::Traffic;
 use super::{Client, Wire};
 use crate::base::id::PeerName;
 use crate::base::time;

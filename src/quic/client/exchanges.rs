@@ -13,7 +13,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
-use super::connections::Traffic;
+use super::node_connection::Traffic;
 use super::{Client, Compiled};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};

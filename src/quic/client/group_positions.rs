@@ -1,12 +1,13 @@
 //! [`GroupPositions`]: reads and changes the stored state of a consumer group without joining it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Client;
 use super::consumer::{ConsumeFailure, Consumer};
 use super::partition_manager::PartitionManager;
-use crate::application::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
+use crate::application::access::{Access, DenialKind, Grant, Resource};
+use crate::application::kv::{OPERATIONS_MAX, Operation, Range, Scan, Test, Transaction, system};
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
@@ -29,14 +30,36 @@ impl GroupPositions {
         GroupPositions { partitions, topic, keys }
     }
 
-    /// Returns the name and the topic of each group that has stored positions.
+    /// Returns the name and the topic of each group that has stored positions, and that the client may read.
     ///
     /// # Errors
     ///
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
-        let (prefix, mut range, mut groups) =
-            (client.namespace.name(""), GroupKeys::all_positions(), Vec::new());
+        let prefix = client.namespace.name("");
+        let within = Grant::new(Access::Read, Resource::Group, prefix.clone());
+        let denied = match GroupPositions::list_within(client, &within).await {
+            Err(error) if error.denial() == Some(DenialKind::Permission) => error,
+            listed => return listed,
+        };
+        let grants = match client.own_grants().await {
+            Ok(grants) => grants.unwrap_or_else(|| vec![within]),
+            Err(ClientError::NotUpgraded(_)) => return Err(denied),
+            Err(error) => return Err(error),
+        };
+        let mut groups = BTreeSet::new();
+        for grant in
+            grants.iter().filter(|it| it.resource == Resource::Group && it.prefix.starts_with(&prefix))
+        {
+            groups.extend(GroupPositions::list_within(client, grant).await?);
+        }
+        Ok(groups.into_iter().collect())
+    }
+
+    /// Lists the groups that a grant matches.
+    async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
+        let (prefix, mut groups) = (client.namespace.name(""), Vec::new());
+        let mut range = Range::prefix(system::groups("position", grant));
         loop {
             let page = client.bare().scan(Scan::of(range.clone())).await?;
             let found = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));

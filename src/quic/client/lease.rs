@@ -38,8 +38,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// The client renews an idle lease after a quarter of its lifetime. It considers the lease lost when 90% of the
 /// lifetime has passed since it sent the last acknowledged renewal or command, which is before the cluster expires it. It
-/// is also lost as soon as a renewal fails because the client's certificate is revoked or no longer valid, and when
-/// the client [shuts down](Client::shutdown).
+/// is also lost as soon as a renewal fails because the client's certificate is revoked or no longer valid, or because
+/// an operator has ended its session, and when the client [shuts down](Client::shutdown).
 /// [`lost`](Self::lost) then completes, and you must stop the work that the lease protects. A lost lease never
 /// recovers; create a new one.
 ///
@@ -135,8 +135,7 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
             continue;
         }
         let deadline = client.wake_at(until.min(client.now() + time.patience()));
-        let renewed = timeout_at(deadline, session.renew_lease()).await;
-        match renewed.map(|renewed| renewed.map_err(|error| client.denied_if_refused(error))) {
+        match timeout_at(deadline, session.renew_lease()).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(PAUSE).await,

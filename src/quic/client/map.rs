@@ -179,7 +179,7 @@ impl Client {
         Ok(self.namespace.transacted(done))
     }
 
-    async fn ask_map<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
+    pub(super) async fn ask_map<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
         decode(&self.query(query.encode()).await?.answer)
     }
 }

@@ -6,6 +6,7 @@ use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::lifecycle::Pending;
 use crate::client::ClientError;
+use crate::node::Rejection;
 
 pub(super) struct Operation {
     _write: Pending,
@@ -30,7 +31,9 @@ impl Operation {
             Err(ClientError::Closed) if self.has_changed.load(Relaxed) => {
                 Err(ClientError::Unknown("the client was closed before the change was confirmed".to_owned()))
             }
-            Err(ClientError::Unavailable(reason)) if self.has_changed.load(Relaxed) => {
+            Err(ClientError::Unavailable(reason) | ClientError::Rejected(Rejection::Denied(reason)))
+                if self.has_changed.load(Relaxed) =>
+            {
                 Err(ClientError::Unknown(reason))
             }
             result => result,

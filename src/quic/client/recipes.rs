@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::lease::Lease;
 use super::lifecycle::Stage;
-use super::session::PAUSE;
+use super::session::{Held, PAUSE};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
@@ -191,7 +191,7 @@ async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
     loop {
         let query = holding.query();
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
-        match client.ask_map_for(&query, answer).await.map_err(|error| client.denied_if_refused(error)) {
+        match client.ask_map_for(&query, answer).await {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
                 return gone.set(true);
@@ -222,13 +222,9 @@ impl Drop for QueueKeyGuard {
             return;
         }
         let (lease, place) = (self.lease.clone(), self.place.clone());
-        // This task keeps the lease alive, so it must retry until the key is removed, the lease is lost, or that is denied.
+        // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
         self.lease.session().client().spawn_release(self.lease.runtime(), async move {
-            while let Err(error) = lease.session().leave(place.clone(), false).await
-                && lease.session().retries_release(error)
-            {
-                sleep(PAUSE).await;
-            }
+            lease.session().release(Held::Place(Box::new(place))).await;
         });
     }
 }
@@ -447,7 +443,11 @@ impl Client {
     }
 
     /// Reads a queue in its order.
-    async fn in_order(&self, queue: Queue, name: &str) -> Result<Vec<(Bytes, Entry)>, ClientError> {
+    pub(super) async fn in_order(
+        &self,
+        queue: Queue,
+        name: &str,
+    ) -> Result<Vec<(Bytes, Entry)>, ClientError> {
         let mut entries = self.bare().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
         entries.retain(|(_, entry)| is_place(entry));
         entries.sort_by_key(|(_, entry)| entry.created);

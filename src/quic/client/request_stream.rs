@@ -6,18 +6,20 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quinn::Connection;
+use quinn::{Connection, ConnectionError};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::base::primitives::lock;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
+use crate::quic::connection::dial::DialError;
 use crate::quic::connection::trust::Trusted;
 use crate::quic::connection::{
     FrameReader, FrameWriter, GOODBYE_ID, WriterQueue, was_rejected_before_request,
     was_rejected_for_certificate,
 };
+use crate::quic::signal::{SetOnDrop, Signal};
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
@@ -32,11 +34,18 @@ pub(in crate::quic) struct RequestStream(Arc<Owner>);
 
 /// Ends the stream when its last user is dropped.
 struct Owner {
+    path: Arc<Path>,
+    shared: Arc<Shared>,
+}
+
+/// What the streams of one connection share.
+struct Path {
     connection: Connection,
     turns: WriterQueue,
-    shared: Arc<Shared>,
-    /// Ends the task that watches the node's certificate, which would keep an unused connection open.
-    _held: Option<oneshot::Sender<()>>,
+    /// Generation of the client's certificate in the handshake.
+    generation: u64,
+    /// Ends the tasks that would keep an unused connection open.
+    is_unused: SetOnDrop<bool>,
 }
 
 /// What the callers share with the tasks of the stream.
@@ -67,44 +76,60 @@ struct PendingRequests {
 }
 
 impl RequestStream {
-    pub(in crate::quic) async fn open(
+    /// Opens the first stream of a connection, which is closed as soon as its node is no longer trusted.
+    pub(super) async fn open(
         connection: Connection,
         mut node: Trusted,
-    ) -> Result<RequestStream, String> {
-        let (held, dropped) = oneshot::channel();
-        let stream =
-            RequestStream::open_with(connection.clone(), WriterQueue::default(), 0, Some(held)).await?;
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                _ = dropped => {}
-                _ = connection.closed() => {}
-                reason = node.lost() => reason.close(&connection),
-            }
-        });
+        generation: u64,
+    ) -> Result<RequestStream, DialError> {
+        let (turns, is_unused) = (WriterQueue::default(), Signal::new(false).set_on_drop(true));
+        let path = Path { connection: connection.clone(), turns, generation, is_unused };
+        let stream = RequestStream::open_on(Arc::new(path), 0).await?;
+        stream.spawn(async move { node.lost().await.close(&connection) });
         Ok(stream)
     }
 
-    async fn open_with(
-        connection: Connection,
-        turns: WriterQueue,
-        priority: i32,
-        held: Option<oneshot::Sender<()>>,
-    ) -> Result<RequestStream, String> {
-        let (stream, replies) = connection.open_bi().await.map_err(|error| error.to_string())?;
+    /// Runs a task until the connection is closed or has no streams.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (connection, is_unused) = (self.connection().clone(), self.0.path.is_unused.signal.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = is_unused.raised() => {}
+                _ = connection.closed() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    pub(super) fn connection(&self) -> &Connection {
+        &self.0.path.connection
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.0.path.generation
+    }
+
+    /// Returns the reason if the node has rejected the client's certificate after the handshake.
+    pub(super) fn refusal(&self) -> Option<DialError> {
+        self.connection().close_reason().filter(was_rejected_for_certificate).as_ref().map(dial_error)
+    }
+
+    async fn open_on(path: Arc<Path>, priority: i32) -> Result<RequestStream, DialError> {
+        let (stream, replies) = path.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, turns.clone(), None)));
+        tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.turns.clone(), None)));
         let replies = FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX);
         tokio::spawn(
             Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.continued))),
         );
-        Ok(RequestStream(Arc::new(Owner { connection, turns, shared, _held: held })))
+        Ok(RequestStream(Arc::new(Owner { path, shared })))
     }
 
     /// Opens another stream on the same connection.
-    pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, String> {
-        RequestStream::open_with(self.0.connection.clone(), self.0.turns.clone(), priority, None).await
+    pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, DialError> {
+        RequestStream::open_on(Arc::clone(&self.0.path), priority).await
     }
 
     /// Returns the number of requests that wait for an answer.
@@ -118,7 +143,7 @@ impl RequestStream {
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.0.connection.close_reason().is_none() && !lock(&self.0.shared.pending).is_closed
+        self.connection().close_reason().is_none() && !lock(&self.0.shared.pending).is_closed
     }
 
     /// Sends a request, and waits for its reply.
@@ -133,7 +158,7 @@ impl RequestStream {
         // The task that has answered or dropped the request has also removed it.
         core::mem::forget(pending);
         answered.map_err(|_| {
-            let closed = self.0.connection.close_reason();
+            let closed = self.connection().close_reason();
             let is_unread =
                 lock(&shared.pending).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
             if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
@@ -168,16 +193,20 @@ impl RequestStream {
 
     /// Returns the failure of a request that the node has not read.
     fn unsent(&self) -> Failure {
-        let is_refused = self.0.connection.close_reason().as_ref().is_some_and(was_rejected_for_certificate);
-        if is_refused { Failure::Refused(self.why_lost()) } else { Failure::NotSent(self.why_lost()) }
+        self.refusal()
+            .map_or_else(|| Failure::NotSent(self.why_lost()), |refusal| Failure::Refused(refusal.reason))
     }
 
     fn why_lost(&self) -> String {
-        match self.0.connection.close_reason() {
+        match self.connection().close_reason() {
             Some(error) => format!("the connection was lost: {error}"),
             None => "the connection was lost".to_owned(),
         }
     }
+}
+
+fn dial_error(error: &ConnectionError) -> DialError {
+    DialError { reason: error.to_string(), is_refused: was_rejected_for_certificate(error) }
 }
 
 impl Drop for Owner {

@@ -16,11 +16,19 @@ use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_length};
 use crate::cluster_state::session::{Proposal, Ticket};
-use crate::node::{Rejection, Reply, Request};
+use crate::node::{Reply, Request};
 use crate::quic::Client;
 
 /// Delay before a failed request is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before a denied release is repeated.
+const DENIED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Something that a client releases in the background.
+pub(super) enum Held {
+    Session,
+    Place(Box<Place>),
+}
 
 /// A session, in which each command is applied exactly once despite retries.
 ///
@@ -77,12 +85,7 @@ impl Drop for SessionGuard {
     fn drop(&mut self) {
         let session = self.session.clone();
         self.session.client.spawn_release(&self.runtime, async move {
-            while let Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) =
-                session.end().await
-                && session.retries_release(error)
-            {
-                sleep(PAUSE).await;
-            }
+            session.release(Held::Session).await;
         });
     }
 }
@@ -100,10 +103,38 @@ impl ClientSession {
         ClientSession { is_releasing: true, ..self.clone() }
     }
 
-    /// Returns whether a release in the background is retried after an error. An expired session releases everything.
-    pub(super) fn retries_release(&self, error: ClientError) -> bool {
-        let error = self.client.denied_if_refused(error);
-        !matches!(error, ClientError::Closed | ClientError::Rejected(Rejection::Denied(_))) && self.is_valid()
+    /// Releases something that was dropped, and retries through an outage. An expired session releases everything.
+    ///
+    /// After a denial or the loss of the lease, this returns, and another task retries for as long as the session may be open. That task does not
+    /// keep the lease alive, and a shutdown does not wait for it.
+    pub(super) async fn release(&self, held: Held) {
+        loop {
+            match self.try_release(&held).await {
+                Ok(()) | Err(ClientError::Closed) => return,
+                Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) if self.is_valid() => {
+                    sleep(PAUSE).await
+                }
+                Err(_) => break,
+            }
+        }
+        let session = ClientSession { ending: None, ..self.clone() };
+        self.client.spawn(&Handle::current(), async move {
+            loop {
+                sleep(DENIED_PAUSE).await;
+                if session.time().is_long_over(session.client.now())
+                    || session.try_release(&held).await.is_ok()
+                {
+                    return;
+                }
+            }
+        });
+    }
+
+    async fn try_release(&self, held: &Held) -> Result<(), ClientError> {
+        match held {
+            Held::Session => self.end().await,
+            Held::Place(place) => self.leave(Place::clone(place), false).await.map(drop),
+        }
     }
 
     fn is_valid(&self) -> bool {
@@ -266,7 +297,7 @@ impl ClientSession {
             } else {
                 return Ok(());
             };
-            match answered.map_err(|error| self.client.denied_if_refused(error)) {
+            match answered {
                 // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
                     self.is_valid().then_some(()).ok_or(ClientError::LeaseLost)?;
@@ -309,7 +340,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns [`ClientError::TooManySessions`] if the cluster's session table is full. Otherwise fails like
+    /// Returns [`ClientError::TooManySessions`] if the cluster's session table is full, or if this client has its
+    /// [quota](crate::guide::access#sessions). Otherwise fails like
     /// [`Client::propose`]. A session whose reply was lost expires by itself.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let until = self.now() + self.patience();

@@ -13,11 +13,10 @@ use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
     ReplacedMember, TokenStatus, shown_id,
 };
-use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Health, Members, Reply, Request};
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+use crate::node::{Health, Members, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
-use crate::quic::tls::identity::Identity;
 use crate::quic::tls::token::{JoinToken, Secret, authority_hash};
 use crate::raft::Step;
 
@@ -82,6 +81,24 @@ impl Client {
         if let EnrollmentResponse::Tokens(all) = answer { Ok(all) } else { Err(unexpected(&answer)) }
     }
 
+    /// Returns the IDs of the tokens that pin a CA which this client does not trust, as after a replacement of the CA.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::own_grants`], and without an operator certificate.
+    pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
+        let (_, answer) = self.ask_about_access(AccessQuery::TokenAuthorities).await?;
+        let AccessAnswer::TokenAuthorities(tokens) = answer else { return Err(unexpected(&answer)) };
+        let credentials = self.credentials();
+        let trusted: Vec<_> =
+            credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
+        Ok(tokens
+            .into_iter()
+            .filter(|(_, authority)| !trusted.contains(authority))
+            .map(|(id, _)| id)
+            .collect())
+    }
+
     /// Revokes the token with this [ID](JoinToken::id), and cancels its joins that have no certificate yet.
     ///
     /// Requires an operator certificate.
@@ -106,21 +123,17 @@ impl Client {
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let answer = self.enroll(EnrollmentRequest::Uncertified).await?;
         let EnrollmentResponse::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
-        let (first, root) =
-            (waiting.first().map(|(node, _)| *node), authority.issuer_among(&self.credentials()));
-        waiting.retain(|(_, open)| open.authority == authority.hash() || Some(open.authority) == root);
+        let (first, credentials) = (waiting.first().map(|(node, _)| *node), self.credentials());
+        waiting.retain(|(_, open)| authority.root_for(open.authority, &credentials).is_some());
         if let (Some(node), true) = (first, waiting.is_empty()) {
             return Err(TokenError::OtherAuthority(node));
         }
         let client = self.begin_operation().await?;
         for (node, open) in &waiting {
-            let identity = Identity { caller: Caller::Node(*node), ..self.credentials().identity().clone() };
-            client
-                .enroll(EnrollmentRequest::Change(Change::Certify(
-                    *node,
-                    authority.certify(&identity, open.newcomer.key, open.authority)?,
-                )))
-                .await?;
+            let root =
+                authority.root_for(open.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
+            let chain = authority.certify(*node, &credentials.identity().cluster, open.newcomer.key, root)?;
+            client.enroll(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(waiting.into_iter().map(|(node, _)| node).collect())
     }

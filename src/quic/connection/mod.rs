@@ -8,6 +8,7 @@ pub(super) mod names;
 pub(super) mod quota;
 pub(super) mod reason;
 pub(super) mod renewal;
+pub(super) mod rotation;
 pub(super) mod socket;
 pub(super) mod trust;
 mod udp;
@@ -305,8 +306,11 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
                 "{whose} certificate was issued by another authority than {ours} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
             )
         }
+        Reason::OtherName if is_closed_by_peer => format!(
+            "our certificate is not valid for this use: check its extended key usages, and the constraints of its CA ({text})"
+        ),
         Reason::OtherName => {
-            format!("{whose} certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())
+            format!("its certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())
         }
         Reason::Expired => format!("{whose} certificate has expired, or is not valid yet ({text})"),
         Reason::NoCertificate => format!("no certificate was presented ({text})"),

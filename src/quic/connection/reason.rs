@@ -14,7 +14,7 @@ pub(in crate::quic) enum Reason {
     Expired,
     /// The peer's certificate was issued by another authority.
     OtherAuthority,
-    /// The peer's certificate is for another cluster or another node, or contains no identity.
+    /// The peer's certificate is for another cluster, node or usage, or contains no identity.
     OtherName,
     /// The peer uses another protocol, or another version of this one.
     OtherProtocol,
@@ -99,7 +99,7 @@ impl Reason {
             // If another authority has the same name, the certificate's signature does not match its key, which
             // causes the alert `decrypt_error` (51).
             Some(48 | 51) => Reason::OtherAuthority,
-            Some(42 | 46) => Reason::OtherName,
+            Some(42 | 43 | 46) => Reason::OtherName,
             Some(70 | 120) => Reason::OtherProtocol,
             _ => Reason::Handshake,
         }

@@ -1,15 +1,15 @@
 //! Replaces certificates while a node or a client runs.
 //!
-//! New connections use the new certificates, on both sides; established connections remain while their peers are
-//! [trusted](super::trust). TLS sessions of gossip that could have been resumed are discarded, because resuming a session
+//! New connections use the new certificates, on both sides, and [replace](super::rotation) the established ones.
+//! TLS sessions of gossip that could have been resumed are discarded, because resuming a session
 //! does not check the certificate again.
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::sync::{Mutex as AsyncMutex, oneshot};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::ReloadableEndpoint;
 use crate::application::access::Principal;
@@ -19,14 +19,30 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 /// Replaces the credentials of a running node or client, without a restart.
 ///
 /// Get one from the `certificate_reloader` method of a [`RaftNode`](crate::RaftNode), a [`Client`](crate::Client) or a
-/// [`SwimNode`](crate::SwimNode). New connections use the new credentials. An established connection stays open until
-/// a certificate of its handshake expires, is revoked, or loses its CA.
+/// [`SwimNode`](crate::SwimNode). Traffic moves to connections with the new certificate, and requests in flight
+/// complete on the old ones.
 /// Clones control the same endpoints.
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
     endpoints: Arc<Endpoints>,
     /// The endpoints of the client of a node, which opens and closes them itself.
     included: Arc<OnceLock<Arc<Endpoints>>>,
+    /// The files of [`follow`](Self::follow), while that runs.
+    followed: Arc<Mutex<Weak<AsyncMutex<Followed>>>>,
+}
+
+/// Maximum time for which a refused client waits for its files.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause before unusable files are read a second time. A certificate and its key are replaced one after the other.
+const SETTLING_TIME: Duration = Duration::from_millis(100);
+
+/// Files that are reloaded when they change.
+struct Followed {
+    files: CredentialFiles,
+    current: Credentials,
+    last_error: Option<String>,
+    /// Time at which the last complete reading began.
+    read_at: Instant,
 }
 
 type Endpoints = Mutex<Vec<ReloadableEndpoint>>;
@@ -142,40 +158,52 @@ impl CertificateReloader {
     /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
     /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
-        let (mut current, mut last_error) = (current, None);
+        let followed =
+            Arc::new(AsyncMutex::new(Followed { files, current, last_error: None, read_at: Instant::now() }));
+        *lock(&self.followed) = Arc::downgrade(&followed);
         loop {
             sleep(interval).await;
-            let Some(found) = read_aside(files.clone()).await else { continue };
-            // Counted as invalid until the files can be used.
-            let is_invalid = metrics::gauge!("rivven_certificates_invalid");
-            let found = match found {
-                Ok(found) if found == current => {
-                    is_invalid.set(0.0);
-                    last_error = None;
-                    continue;
-                }
-                Ok(found) => self.renew(&found).map(|()| found),
-                Err(error) => Err(error.into()),
-            };
-            match found {
-                Ok(found) => {
-                    tracing::info!("the certificates were renewed");
-                    is_invalid.set(0.0);
-                    current = found;
-                    last_error = None;
-                }
-                Err(error) => {
-                    is_invalid.set(1.0);
-                    let error = error.to_string();
-                    if last_error.as_ref() != Some(&error) {
-                        tracing::error!(
-                            "cannot load the new certificates, so the old ones stay in use: {error}"
-                        );
-                        last_error = Some(error);
-                    }
-                }
-            }
+            self.reload(&mut *followed.lock().await).await;
         }
+    }
+
+    /// Reads the followed files at once. A certificate may be revoked a moment after it was replaced.
+    pub(in crate::quic) async fn refresh(&self) {
+        let Some(followed) = lock(&self.followed).upgrade() else { return };
+        let began = Instant::now();
+        let reload = async {
+            let mut followed = followed.lock().await;
+            if followed.read_at <= began {
+                self.reload(&mut followed).await;
+            }
+        };
+        let _ = timeout(REFRESH_TIMEOUT, reload).await;
+    }
+
+    async fn reload(&self, followed: &mut Followed) {
+        let began = Instant::now();
+        let mut loaded = self.load(followed).await;
+        if loaded.is_err() && followed.last_error.is_none() {
+            sleep(SETTLING_TIME).await;
+            loaded = self.load(followed).await;
+        }
+        let error = loaded.err().map(|error| error.to_string());
+        metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
+        if let Some(error) = error.as_ref().filter(|_| error != followed.last_error) {
+            tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
+        }
+        followed.last_error = error;
+        followed.read_at = began;
+    }
+
+    async fn load(&self, followed: &mut Followed) -> Result<(), RenewalError> {
+        let found = read_aside(followed.files.clone()).await.transpose()?;
+        if let Some(found) = found.filter(|found| *found != followed.current) {
+            self.renew(&found)?;
+            tracing::info!("the certificates were renewed");
+            followed.current = found;
+        }
+        Ok(())
     }
 
     pub(in crate::quic) fn add(&self, endpoint: ReloadableEndpoint) {

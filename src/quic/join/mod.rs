@@ -69,9 +69,11 @@ pub struct Welcome {
 impl Welcome {
     /// Iterates over the certificates in [`certificate`](Self::certificate), the node's own first.
     pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
-        let rest = x509_parser::parse_x509_certificate(&self.certificate).map_or(0, |(rest, _)| rest.len());
-        let (own, intermediate) = self.certificate.split_at(self.certificate.len() - rest);
-        [own, intermediate].into_iter().filter(|der| !der.is_empty())
+        let mut left = &self.certificate[..];
+        core::iter::from_fn(move || {
+            let rest = x509_parser::parse_x509_certificate(left).map_or(0, |(rest, _)| rest.len());
+            left.split_off(..left.len() - rest).filter(|der| !der.is_empty())
+        })
     }
 
     /// Returns the credentials of the node in a simulation, which has no files. `key` is its private key.

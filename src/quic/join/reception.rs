@@ -19,6 +19,7 @@ use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
 use crate::quic::server::newcomers::JoinQueue;
+use crate::quic::tls::identity::holder_of;
 
 /// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
 const NEWCOMERS_MAX: usize = 16;
@@ -87,7 +88,9 @@ async fn serve(
     match &outcome {
         Some(Outcome::Refused(refusal)) => audit.stranger(from, "join", Err(&refusal.to_string())),
         Some(Outcome::Welcome(welcome)) => {
-            audit.stranger(from, "join", Ok(&format!("admitted as node {}", welcome.node)))
+            let id = welcome.chain().next().and_then(|own| holder_of(&own.into()).ok()?.1.certificate);
+            let certificate = id.map(|id| format!(", with certificate {id}")).unwrap_or_default();
+            audit.stranger(from, "join", Ok(&format!("admitted as node {}{certificate}", welcome.node)))
         }
         Some(Outcome::Wait(_)) | None => {}
     }

@@ -21,8 +21,9 @@ pub(crate) enum OperatorSource {
     Development,
     /// A test supplies it.
     Given(Box<Credentials>),
+    /// These files have it, and are read again at this interval.
     #[cfg(feature = "config-base")]
-    Files(crate::quic::CredentialFiles),
+    Files(crate::quic::CredentialFiles, core::time::Duration),
 }
 
 pub(super) struct Clients {
@@ -74,7 +75,21 @@ impl Clients {
         others.clients.iter().filter_map(WeakClient::upgrade).chain([self.own.clone()]).collect()
     }
 
-    pub(super) async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
+    pub(super) async fn open_operator(&self, node: &Handle) -> Result<Client, RaftNodeError> {
+        let credentials = self.operator_credentials().await?;
+        let client = self.open(&credentials, node)?;
+        #[cfg(feature = "config-base")]
+        if let OperatorSource::Files(files, interval) = &self.operator {
+            client.keep_running(client.certificate_reloader().clone().follow(
+                files.clone(),
+                credentials,
+                *interval,
+            ));
+        }
+        Ok(client)
+    }
+
+    async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
         let find: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> = match &self.operator {
             OperatorSource::None => return Err(RaftNodeError::NoOperator),
             OperatorSource::Given(credentials) => return Ok(Credentials::clone(credentials)),
@@ -85,7 +100,7 @@ impl Clients {
                 )
             }
             #[cfg(feature = "config-base")]
-            OperatorSource::Files(files) => {
+            OperatorSource::Files(files, _) => {
                 let files = files.clone();
                 Box::new(move || {
                     if files.certificate.exists() {

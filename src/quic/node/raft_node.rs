@@ -164,7 +164,7 @@ impl RaftNode {
     /// Opens a client like [`client`](Self::client) that has the [rights of an operator](crate::guide::access#roles).
     ///
     /// It can change the members and transfer the leadership. The leader may be another node, so the client needs an
-    /// operator certificate. A node from a file reads `operator.pem` and `operator.key` next to that file, and a node without
+    /// operator certificate. A node from a file reads `operator.pem` and `operator.key` next to that file, also after a renewal. A node without
     /// [credentials](crate::RaftConfig::credentials) gets one from the development CA.
     ///
     /// # Errors
@@ -172,7 +172,7 @@ impl RaftNode {
     /// Returns [`RaftNodeError::NoOperator`] if there is no such certificate. Otherwise fails like
     /// [`client_as`](Self::client_as).
     pub async fn operator_client(&self) -> Result<Client, RaftNodeError> {
-        self.client_as(&self.clients.operator_credentials().await?)
+        self.clients.open_operator(&self.handle).await
     }
 
     /// Opens a client like [`client`](Self::client) with another certificate. It also shuts down with the node.

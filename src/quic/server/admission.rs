@@ -20,9 +20,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::failures::Failures;
+use crate::application::access::Sender;
 use crate::base::primitives::lock;
 use crate::driver::audit;
+use crate::node::Caller;
 use crate::quic::connection::endpoint::IDLE_TIMEOUT;
+use crate::quic::connection::endpoint::acceptor::ExpiredPeer;
 use crate::quic::connection::reason::Reason;
 use crate::quic::connection::socket::canonical;
 
@@ -75,15 +78,17 @@ impl Admission {
 
     /// Carries out the handshake of an incoming connection; returns `None` if it fails.
     pub(in crate::quic) async fn complete_handshake(&self, incoming: Incoming) -> Option<Connection> {
-        self.complete_handshake_with(incoming, || None).await
+        self.complete_handshake_with(incoming, |_| None).await.ok()
     }
 
     /// The same, with another configuration than that of the endpoint, if `config` returns one.
+    ///
+    /// The error names the peer if its certificate has expired.
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
-        config: impl FnOnce() -> Option<Arc<quinn::ServerConfig>>,
-    ) -> Option<Connection> {
+        config: impl FnOnce(ExpiredPeer) -> Option<Arc<quinn::ServerConfig>>,
+    ) -> Result<Connection, Option<Sender>> {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
@@ -94,7 +99,7 @@ impl Admission {
                 &"too many connections from its address failed recently",
             );
             incoming.refuse();
-            return None;
+            return Err(None);
         }
         if self.handshakes.available_permits() <= self.reserved && incoming.may_retry() {
             self.record_rejection(
@@ -103,7 +108,7 @@ impl Admission {
                 &"too many handshakes are in progress, so it has to retry",
             );
             let _ = incoming.retry();
-            return None;
+            return Err(None);
         }
         let Ok(_turn) = timeout(TURN_TIMEOUT, self.handshakes.acquire()).await else {
             // Other handshakes caused the delay, so it does not count as a failure of this address.
@@ -113,14 +118,15 @@ impl Admission {
                 &"too many handshakes were in progress to begin another one in time",
             );
             incoming.ignore();
-            return None;
+            return Err(None);
         };
-        let connecting = match config() {
+        let expired = ExpiredPeer::default();
+        let connecting = match config(Arc::clone(&expired)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
         match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
-            Ok(Ok(connection)) => return Some(connection),
+            Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
                 if is_address_validated {
                     self.record_failures(from.ip(), STALLED_COUNTS_AS);
@@ -129,6 +135,13 @@ impl Admission {
             }
             Ok(Err(error)) if has_given_up(&error) => {
                 tracing::debug!(%from, "the peer aborted its handshake: {error}");
+            }
+            // A client that has lost its access must not lock out the others on its host. Anyone can fetch the
+            // certificate of a node.
+            Ok(Err(error))
+                if expired.get().is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_))) =>
+            {
+                self.log_rejection(from, Reason::Expired, &error);
             }
             Ok(Err(error)) => {
                 let reason = Reason::of(&error);
@@ -142,7 +155,7 @@ impl Admission {
                 self.record_rejection(from, reason, &error);
             }
         }
-        None
+        Err(expired.get().copied())
     }
 
     /// Records `count` failures for an address that the peer has proved to own.
@@ -156,14 +169,17 @@ impl Admission {
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
     /// minute.
     pub(in crate::quic) fn record_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) {
-        metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
-        if let Some(since) = self.log_throttle(from.ip(), reason) {
-            let why = one_line(&why.to_string());
-            tracing::warn!(%from, reason = reason.name(), since, "rejected a connection: {why}");
-            if reason.is_of_certificates() {
-                audit::write(None, Some(from), "connect", Err(&why), since);
-            }
+        if let Some(since) = self.log_rejection(from, reason, why).filter(|_| reason.is_of_certificates()) {
+            audit::write(None, Some(from), "connect", Err(&why.to_string()), since);
         }
+    }
+
+    /// Does the same without the audit log. Returns the number of repetitions, if it has written a line.
+    fn log_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) -> Option<u64> {
+        metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
+        let since = self.log_throttle(from.ip(), reason)?;
+        tracing::warn!(%from, reason = reason.name(), since, "rejected a connection: {}", one_line(&why.to_string()));
+        Some(since)
     }
 
     /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.

@@ -1,4 +1,4 @@
-//! Ends the request streams of a node that stops, so that each caller knows which of its requests had no effect.
+//! Ends the request streams of a node that stops, or of a caller that has lost its access, so that each caller knows which of its requests had no effect.
 //!
 //! A request can be on its way when the node closes the connection. The caller cannot tell it from one that the node has
 //! carried out. So the node stops reading, answers everything that it has read, and then sends a *goodbye*, as HTTP/2 does
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of permits for streams, which is no limit in practice.
 const STREAMS: u16 = u16::MAX;
 
-/// The signal to all request streams of a node.
+/// The signal to all request streams of a node, or of one connection.
 ///
 /// It uses semaphores, which wake their tasks in a fixed order. A watch channel does not, so it cannot be simulated.
 #[derive(Clone)]
@@ -57,7 +57,12 @@ impl ShutdownSignal {
         if self.streams.available_permits() < STREAMS.into() {
             sleep(LINGER).await;
         }
+        self.say_within(TIMEOUT).await;
+    }
+
+    /// Like [`say`](Self::say), but reads no further request, and has another time limit.
+    pub(super) async fn say_within(&self, limit: Duration) {
         self.signal.close();
-        let _ = timeout(TIMEOUT, self.streams.acquire_many(STREAMS.into())).await;
+        let _ = timeout(limit, self.streams.acquire_many(STREAMS.into())).await;
     }
 }

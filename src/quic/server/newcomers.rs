@@ -19,8 +19,8 @@ pub(super) async fn welcome(
     newcomers: JoinQueue,
 ) {
     let from = canonical(incoming.remote_address()).ip();
-    let Some(connection) =
-        admission.complete_handshake_with(incoming, || endpoint.config_for_newcomer()).await
+    let Ok(connection) =
+        admission.complete_handshake_with(incoming, |_| endpoint.config_for_newcomer()).await
     else {
         return metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
     };

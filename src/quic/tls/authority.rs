@@ -8,21 +8,24 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crypto::digest::{SHA256, digest};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber,
 };
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::credentials::{unreadable, unwritable, what_is_wrong};
+use super::credentials::{
+    is_self_signed, read_certificates, read_keys, read_pem, unreadable, unwritable, write_pair,
+};
 use super::identity::names_of;
+use super::issuer::{Issuer, IssuerError, names_as_issuer};
 use super::token::authority_hash;
 use crate::application::access::Principal;
-use crate::base::id::ClusterName;
+use crate::base::id::{ClusterName, NodeId};
 use crate::base::rng::Seed;
 use crate::cluster_state::enrollment::{AuthorityHash, PublicKey};
+use crate::node::Caller;
 use crate::quic::{Credentials, CredentialsError, Identity};
 
 /// Source of the keys of an authority.
@@ -52,7 +55,7 @@ const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 
 /// A certificate authority (CA) that issues the certificates of one cluster.
 ///
-/// `rivven-cluster init` and `rivven-cluster certs` use this type. Anyone who has its private key can issue an operator
+/// Every command that creates a certificate uses this type, which verifies what it signs. Anyone who has its private key can issue an operator
 /// certificate, so keep the key secret.
 ///
 /// # Examples
@@ -72,8 +75,8 @@ const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 #[doc(alias("CA", "CertificateAuthority"))]
 pub struct Authority {
     keys: Keys,
-    issuer: Issuer<'static, KeyPair>,
-    certificate: CertificateDer<'static>,
+    issuer: Issuer,
+    /// The text of `ca.pem`, which may have other CAs, too.
     certificate_pem: String,
 }
 
@@ -116,46 +119,37 @@ impl Authority {
         params.distinguished_name = common_name(&format!("{COMMON_NAME}{name}"));
         params.serial_number = Some(serial_number(key.public_key_raw()));
         let certificate = params.self_signed(&key)?;
-        let (der, certificate_pem) = (certificate.der().clone(), certificate.pem());
-        Ok(Authority { keys, issuer: Issuer::new(params, key), certificate: der, certificate_pem })
+        let issuer = Issuer { key: private_key(&key), chain: vec![certificate.der().clone()] };
+        Ok(Authority { keys, issuer, certificate_pem: certificate.pem() })
     }
 
     /// Reads a CA from `ca.pem` and `ca.key` in `dir`.
+    ///
+    /// The key may be in PKCS #8, PKCS #1 or SEC1. For an intermediate CA, `ca.pem` also has the CAs above it, in any order.
     ///
     /// # Errors
     ///
     /// Fails if a file is missing or invalid, or if the key does not match the certificate.
     pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
-        let read = |name: &str| {
-            let path = dir.join(name);
-            fs::read_to_string(&path).map_err(|error| unreadable(&path, error.to_string()))
-        };
-        let (certificate_pem, key) = (read(AUTHORITY_FILES.0)?, read(AUTHORITY_FILES.1)?);
-        let path = dir.join(AUTHORITY_FILES.0);
-        let certificates = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
-        let certificates: Vec<CertificateDer<'static>> = certificates
-            .collect::<Result<_, _>>()
-            .map_err(|error| unreadable(&path, what_is_wrong(&error)))?;
-        let key = KeyPair::from_pem(&key).map_err(|_| {
-            unreadable(&dir.join(AUTHORITY_FILES.1), "it contains no usable private key in PEM".to_owned())
+        let (path, key_path) = (dir.join(AUTHORITY_FILES.0), dir.join(AUTHORITY_FILES.1));
+        let (certificates, key) = (read_certificates(&path)?, read_keys(&key_path)?.swap_remove(0));
+        let issuer = Issuer::new(key, certificates).map_err(|error| {
+            unreadable(if matches!(error, IssuerError::Key) { &key_path } else { &path }, error.to_string())
         })?;
-        // While an authority is being replaced, the file also contains the certificate of the other one.
-        let is_its = |certificate: &CertificateDer<'_>| {
-            let public = key.public_key_raw();
-            certificate.windows(public.len()).any(|part| part == public)
-        };
-        let certificate = certificates.into_iter().find(is_its).ok_or_else(|| {
-            let reason = format!("it contains no certificate for the key in {}", AUTHORITY_FILES.1);
-            unreadable(&path, reason)
-        })?;
-        let issuer = Issuer::from_ca_cert_der(&certificate, key)?;
-        Ok(Authority { keys: Keys::System, issuer, certificate, certificate_pem })
+        let certificate_pem = String::from_utf8_lossy(&read_pem(&path)?).into_owned();
+        Ok(Authority { keys: Keys::System, issuer, certificate_pem })
+    }
+
+    /// Returns whether this is a root CA, or its `ca.pem` has the chain up to one.
+    #[must_use]
+    pub fn has_root(&self) -> bool {
+        is_self_signed(self.issuer.top())
     }
 
     /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the CA.
     #[must_use]
     pub fn name(&self) -> Option<String> {
-        let subject = webpki::anchor_from_trusted_cert(&self.certificate).ok()?.subject.to_vec();
+        let subject = webpki::anchor_from_trusted_cert(&self.issuer.chain[0]).ok()?.subject.to_vec();
         let begins = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
         String::from_utf8(subject[begins + COMMON_NAME.len()..].to_vec()).ok()
     }
@@ -177,31 +171,35 @@ impl Authority {
         dir.join(AUTHORITY_FILES.0).exists() && dir.join(AUTHORITY_FILES.1).exists()
     }
 
-    /// Writes `ca.pem` and `ca.key` to `dir`, overwriting existing files. On Unix, only the owner can read the key.
+    /// Writes `ca.pem` and `ca.key` to `dir`, as [`Credentials::write`] does.
     ///
     /// # Errors
     ///
     /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
-        write_file(&dir.join(AUTHORITY_FILES.0), &self.certificate_pem, false)?;
-        write_file(&dir.join(AUTHORITY_FILES.1), &self.issuer.key().serialize_pem(), true)
+        write_pair(
+            &dir.join(AUTHORITY_FILES.0),
+            &self.certificate_pem,
+            &dir.join(AUTHORITY_FILES.1),
+            &self.issuer.key,
+        )
     }
 
     /// Generates a private key, and issues a certificate for it with this identity.
     ///
     /// # Errors
     ///
-    /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
+    /// Fails if the CA has expired, if peers would reject the certificate, or if the system provides no entropy.
     pub fn issue(&self, identity: Identity) -> Result<Credentials, CredentialsError> {
         let key = self.keys.generate(&identity.to_string())?;
-        Ok(self.credentials(&self.sign(parameters(&identity)?, &key)?, &key, identity))
+        self.credentials(parameters(&identity)?, &key, identity)
     }
 
     /// Like [`issue`](Self::issue), for a certificate with a name that expires at the given time, or with this CA.
     ///
     /// # Errors
     ///
-    /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
+    /// Fails like [`issue`](Self::issue).
     pub fn issue_named(
         &self,
         holder: Principal,
@@ -216,82 +214,102 @@ impl Authority {
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
         let key = self.keys.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
-        Ok(self.credentials(&self.sign(params, &key)?, &key, identity))
+        self.credentials(params, &key, identity)
+    }
+
+    /// Like [`issue_named`](Self::issue_named), for a certificate that expires only with this CA.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn issue_lasting(
+        &self,
+        holder: Principal,
+        cluster: ClusterName,
+    ) -> Result<Credentials, CredentialsError> {
+        self.issue_named(holder, cluster, UNIX_EPOCH + LATEST_EXPIRY)
     }
 
     fn credentials(
         &self,
-        certificate: &rcgen::Certificate,
+        params: CertificateParams,
         key: &KeyPair,
         identity: Identity,
-    ) -> Credentials {
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        Credentials::new(vec![self.certificate.clone()], vec![certificate.der().clone()], key, identity)
+    ) -> Result<Credentials, CredentialsError> {
+        let chain = self.sign(params, key, self.issuer.top())?;
+        Ok(Credentials::new(self.issuer.chain.clone(), chain, private_key(key), identity))
     }
 
     /// Issues credentials, and writes them to `{name}.pem` and `{name}.key` in `dir`.
     ///
-    /// Returns the paths of the certificate and the key. On Unix, only the owner can read the key.
+    /// Returns the paths of the certificate and the key. See [`Credentials::write`].
     ///
     /// # Errors
     ///
-    /// Fails if the system provides no entropy, or if a file cannot be written.
+    /// Fails like [`issue`](Self::issue), or if a file cannot be written.
     pub fn issue_files(
         &self,
         identity: &Identity,
         dir: &Path,
         name: &str,
     ) -> Result<(PathBuf, PathBuf), CredentialsError> {
-        let pair = self.keys.generate(&identity.to_string())?;
-        let issued = self.sign(parameters(identity)?, &pair)?;
         let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
-        write_file(&certificate, &issued.pem(), false)?;
-        write_file(&key, &pair.serialize_pem(), true)?;
+        self.issue(identity.clone())?.write(&certificate, &key)?;
         Ok((certificate, key))
     }
 
     /// Returns the hash with which join tokens pin this CA.
+    #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn hash(&self) -> AuthorityHash {
-        authority_hash(&self.certificate).unwrap_or_default()
+        authority_hash(&self.issuer.chain[0]).unwrap_or_default()
     }
 
-    /// Returns the hash of the trusted CA that has issued this one, if this is an intermediate CA.
-    pub(in crate::quic) fn issuer_among(&self, credentials: &Credentials) -> Option<AuthorityHash> {
-        let (_, own) = x509_parser::parse_x509_certificate(&self.certificate).ok()?;
-        let is_issuer = |root: &&CertificateDer<'_>| {
-            x509_parser::parse_x509_certificate(root).is_ok_and(|(_, root)| root.subject() == own.issuer())
-        };
-        credentials
-            .authorities
-            .iter()
-            .filter(|_| own.subject() != own.issuer())
-            .find(is_issuer)
-            .and_then(authority_hash)
+    /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
+    ///
+    /// `signer` has the credentials with which the cluster was asked.
+    pub(in crate::quic) fn root_for<'a>(
+        &'a self,
+        pinned: AuthorityHash,
+        signer: &'a Credentials,
+    ) -> Option<&'a CertificateDer<'static>> {
+        let (is_pinned, top) =
+            (|it: &&CertificateDer<'_>| authority_hash(it) == Some(pinned), self.issuer.top());
+        if self.issuer.chain.iter().any(|it| is_pinned(&it)) {
+            return Some(top);
+        }
+        match signer.authorities.iter().find(is_pinned) {
+            _ if self.has_root() => None,
+            Some(root) => names_as_issuer(top, root).then_some(root),
+            // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
+            None => (signer.authorities == self.issuer.chain).then_some(top),
+        }
     }
 
-    /// Issues a certificate, in DER, for a key that stays with its holder. Unless this CA is `root`, its own certificate
-    /// follows.
+    /// Issues a certificate for a node whose key stays with it. Returns it in DER, followed by the intermediate CAs.
     pub(in crate::quic) fn certify(
         &self,
-        identity: &Identity,
+        node: NodeId,
+        cluster: &ClusterName,
         key: PublicKey,
-        root: AuthorityHash,
+        root: &CertificateDer<'_>,
     ) -> Result<Vec<u8>, CredentialsError> {
-        let intermediate = if root == self.hash() { &[][..] } else { &self.certificate };
-        Ok([self.sign(parameters(identity)?, &Ed25519Key(key))?.der(), intermediate].concat())
+        let params = parameters(&Identity { caller: Caller::Node(node), cluster: cluster.clone() })?;
+        Ok(self.sign(params, &Ed25519Key(key), root)?.iter().flat_map(|der| der.iter().copied()).collect())
     }
 
     fn sign(
         &self,
         mut params: CertificateParams,
         key: &impl PublicKeyData,
-    ) -> Result<rcgen::Certificate, CredentialsError> {
-        params.serial_number = Some(serial_number(key.der_bytes()));
-        if let Ok((_, own)) = x509_parser::parse_x509_certificate(&self.certificate) {
-            params.not_after = params.not_after.min(own.validity().not_after.to_datetime());
+        root: &CertificateDer<'_>,
+    ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+        if matches!(self.keys, Keys::System) {
+            self.issuer.check_dates()?;
         }
-        Ok(params.signed_by(key, &self.issuer)?)
+        params.serial_number = Some(serial_number(key.der_bytes()));
+        self.issuer.sign(params, key, root)
     }
+}
+
+fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {
+    PrivatePkcs8KeyDer::from(key.serialize_der()).into()
 }
 
 /// Returns the content of a certificate without a name or an expiry.
@@ -300,7 +318,7 @@ fn parameters(identity: &Identity) -> Result<CertificateParams, CredentialsError
     params.distinguished_name = common_name(&identity.to_string());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if matches!(identity.caller, crate::node::Caller::Node(_)) {
+    if matches!(identity.caller, Caller::Node(_)) {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     Ok(params)
@@ -331,26 +349,12 @@ fn common_name(name: &str) -> DistinguishedName {
 }
 
 /// Returns a serial number of fixed length. A leading zero byte would be removed, and a leading one bit padded.
+///
+/// It is longer than the ID of a certificate, so that `access revoke` can tell them apart.
 fn serial_number(public_key: &[u8]) -> SerialNumber {
-    let mut bytes = xxh3_128(public_key).to_be_bytes();
+    let mut bytes = digest(&SHA256, public_key).as_ref()[..20].to_vec();
     bytes[0] = 0x40 | (bytes[0] & 0x3f);
     SerialNumber::from_slice(&bytes)
-}
-
-fn write_file(path: &Path, text: &str, secret: bool) -> Result<(), CredentialsError> {
-    use std::io::Write as _;
-    let write = || -> std::io::Result<()> {
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, if secret { 0o600 } else { 0o644 });
-        let mut file = options.open(path)?;
-        if secret {
-            keep_secret(&file)?;
-        }
-        file.write_all(text.as_bytes())
-    };
-    write().map_err(|error| unwritable(path, &error))
 }
 
 /// Restricts a file to its owner.

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::files::{Draft, Visibility, write_file};
 use super::identity::holder_of;
+use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
 use crate::base::redact::{redact, redact_path};
 use crate::quic::{Identity, IdentityError};
@@ -62,6 +64,9 @@ pub enum CredentialsError {
     /// TLS does not accept the credentials, for example because the key does not match the certificate.
     #[error("TLS does not accept the credentials: {0}")]
     Tls(String),
+    /// The CA is out of date, or peers would reject what it signs. Nothing was written.
+    #[error("the CA cannot issue this certificate: {0}")]
+    Authority(String),
 }
 
 impl Credentials {
@@ -69,13 +74,14 @@ impl Credentials {
     ///
     /// The `authority` file may contain several CAs, as it does during a CA rotation. The `certificate` file may also
     /// contain intermediate certificates, in any order. The key must not be encrypted. One file may serve as all three.
+    /// If the files have several certificates of the holder with their keys, the one that expires last counts.
     ///
     /// # Errors
     ///
     /// Fails if a file is missing or invalid, or if the certificate contains no [`Identity`]. The error names the file.
     pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
         let mut authorities = read_certificates(authority)?;
-        let (mut chain, identity, sender) = read_chain(certificate)?;
+        let (mut chain, identity, sender) = read_chain(certificate, key)?;
         if authority == certificate {
             let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
             chain.extend(intermediates.iter().cloned());
@@ -87,7 +93,24 @@ impl Credentials {
                 "it lacks the certificate of the cluster's CA; append ca.pem".to_owned(),
             ));
         }
-        Ok(Credentials { authorities, chain, key: read_key(key)?, identity, sender })
+        let mut keys = read_keys(key)?;
+        let own = keys.iter().position(|key| keys.len() == 1 || is_for_key(&chain[0], key));
+        Ok(Credentials { authorities, chain, key: keys.swap_remove(own.unwrap_or(0)), identity, sender })
+    }
+
+    /// Writes the certificate with its intermediate CAs to one file, and the private key to another or to the same.
+    ///
+    /// Files that exist keep their owners, modes and links. On Unix, only the owner can read a new file with the key.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
+    pub fn write(&self, certificate: &Path, key: &Path) -> Result<(), CredentialsError> {
+        if certificate == key {
+            return write_file(key, self.to_pem().as_bytes(), Visibility::Owner)
+                .map_err(|error| unwritable(key, &error));
+        }
+        write_pair(certificate, &certificates_in_pem(&self.chain), key, &self.key)
     }
 
     pub(in crate::quic) fn new(
@@ -130,19 +153,66 @@ impl Credentials {
         self.sender
     }
 
-    /// Iterates over the labels and contents of the PEM sections of one file with everything.
-    #[cfg(feature = "config-base")]
-    pub(crate) fn sections(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
-        let all: Vec<_> = self.chain.iter().chain(&self.authorities).collect();
-        let distinct: Vec<_> =
-            (0..all.len()).filter(|at| !all[..*at].contains(&all[*at])).map(|at| all[at]).collect();
-        let label = match self.key {
-            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
-            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
-            PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
-        };
-        distinct.into_iter().map(|der| ("CERTIFICATE", &der[..])).chain([(label, self.key.secret_der())])
+    /// Returns the text of one file with everything.
+    pub(crate) fn to_pem(&self) -> String {
+        let mut distinct = Vec::new();
+        for certificate in self.chain.iter().chain(&self.authorities) {
+            if !distinct.contains(certificate) {
+                distinct.push(certificate.clone());
+            }
+        }
+        certificates_in_pem(&distinct) + &key_in_pem(&self.key)
     }
+
+    /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn trusted_by_file(self, authority: &Path) -> Result<Credentials, CredentialsError> {
+        let others = Credentials { authorities: read_certificates(authority)?, ..self.clone() };
+        self.trusted_by(&others)
+    }
+}
+
+/// Writes certificates and their key. If one of the files cannot be prepared, neither changes.
+pub(super) fn write_pair(
+    path: &Path,
+    certificates: &str,
+    key_path: &Path,
+    key: &PrivateKeyDer<'_>,
+) -> Result<(), CredentialsError> {
+    let key = key_in_pem(key);
+    let first = Draft::prepare(path, certificates.as_bytes(), Visibility::Everyone)
+        .map_err(|error| unwritable(path, &error))?;
+    let second = Draft::prepare(key_path, key.as_bytes(), Visibility::Owner)
+        .map_err(|error| unwritable(key_path, &error))?;
+    first.publish().map_err(|error| unwritable(path, &error))?;
+    second.publish().map_err(|error| unwritable(key_path, &error))
+}
+
+pub(crate) fn certificates_in_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+    certificates.into_iter().map(|der| in_pem("CERTIFICATE", der.as_ref())).collect()
+}
+
+fn key_in_pem(key: &PrivateKeyDer<'_>) -> String {
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
+    };
+    in_pem(label, key.secret_der())
+}
+
+fn in_pem(label: &str, der: &[u8]) -> String {
+    ::pem::encode_config(
+        &::pem::Pem::new(label, der),
+        ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF),
+    )
+}
+
+/// Returns whether a certificate has the public key of a private one.
+pub(super) fn is_for_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
+    key.public_key().is_some_and(|public| public.ends_with(&certificate.public_key().subject_public_key.data))
 }
 
 impl CertificateId {
@@ -152,22 +222,44 @@ impl CertificateId {
     ///
     /// Fails if the file cannot be read, or has no such certificate.
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
-        let (_, _, Sender { principal, certificate }) = read_chain(path)?;
+        let (_, _, Sender { principal, certificate }) = read_chain(path, path)?;
         Ok((certificate.expect("it was read from a certificate"), principal))
     }
 }
 
 /// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
-fn read_chain(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Identity, Sender), CredentialsError> {
+fn read_chain(
+    path: &Path,
+    keys: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, Identity, Sender), CredentialsError> {
     let mut chain = read_certificates(path)?;
     let own = chain.iter().position(|found| Identity::of(found).is_ok()).unwrap_or(0);
     chain[..=own].rotate_right(1);
+    let holder =
+        |it: &CertificateDer<'_>| holder_of(it).ok().map(|(identity, sender)| (identity, sender.principal));
+    let first = holder(&chain[0]);
+    // A renewed file may have been appended to the old one.
+    let mut own: Vec<_> =
+        chain.extract_if(1.., |it| first.is_some() && holder(it) == first && !is_authority(it)).collect();
+    if !own.is_empty() {
+        let keys = read_keys(keys).unwrap_or_default();
+        own.insert(0, chain[0].clone());
+        own.retain(|certificate| keys.iter().any(|key| is_for_key(certificate, key)));
+        if let Some(latest) = own.into_iter().max_by_key(expiry) {
+            chain[0] = latest;
+        }
+    }
     let (identity, sender) =
         holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
     Ok((chain, identity, sender))
 }
 
-fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+    is_self_signed(certificate)
+        || x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
+}
+
+pub(super) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     x509_parser::parse_x509_certificate(certificate)
         .is_ok_and(|(_, parsed)| parsed.subject() == parsed.issuer())
 }
@@ -195,7 +287,7 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
 }
 
 /// Reads all certificates of a file, of which there is at least one.
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.map_err(|error| unreadable(path, what_is_wrong(&error)))?;
@@ -205,10 +297,12 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Creden
     Ok(certificates)
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
+/// Reads all private keys of a file, of which there is at least one.
+pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let is_encrypted = text.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
-    PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
+    let all = |_| PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect();
+    PrivateKeyDer::from_pem_slice(&text).map(all).map_err(|error| {
         let reason = if is_encrypted {
             "the private key is encrypted: decrypt it with `openssl pkey`, and keep the file secret"
                 .to_owned()
@@ -234,7 +328,7 @@ pub(crate) fn unwritable(path: &Path, error: &std::io::Error) -> CredentialsErro
 }
 
 /// Describes an error in a PEM file without quoting its content, which may be a private key.
-pub(super) fn what_is_wrong(error: &pem::Error) -> String {
+fn what_is_wrong(error: &pem::Error) -> String {
     if let pem::Error::Io(error) = error {
         return error.to_string();
     }
@@ -372,7 +466,7 @@ mod tests {
             ("", "no private key"),
         ] {
             fs::write(&key, text).unwrap();
-            let error = read_key(&key).unwrap_err().to_string();
+            let error = read_keys(&key).unwrap_err().to_string();
             assert!(error.contains(reason) && error.contains("node.key"), "{error}");
         }
     }
@@ -390,7 +484,7 @@ mod tests {
     fn keys_are_written_as_pkcs8_v1() {
         let folder = tempfile::tempdir().unwrap();
         Authority::generate("demo").unwrap().write(folder.path()).unwrap();
-        let key = read_key(&folder.path().join("ca.key")).unwrap();
+        let key = read_keys(&folder.path().join("ca.key")).unwrap().remove(0);
         assert_eq!((key.secret_der().len(), key.secret_der()[4]), (48, 0));
     }
 }

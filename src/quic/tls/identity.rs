@@ -94,7 +94,11 @@ pub(in crate::quic) fn holder_of(
 ) -> Result<(Identity, Sender), IdentityError> {
     let parsed = webpki::EndEntityCert::try_from(certificate)
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
-    let holders: Vec<(Principal, Identity)> = parsed.valid_dns_names().filter_map(parse).collect();
+    let mut holders: Vec<(Principal, Identity)> = parsed.valid_dns_names().filter_map(parse).collect();
+    // Earlier releases ignore most names in upper case, so those must not take precedence over another.
+    if holders.is_empty() {
+        holders.extend(parsed.valid_dns_names().filter_map(|name| parse(&name.to_ascii_lowercase())));
+    }
     let Some((first, identity)) = holders.iter().min_by_key(|(holder, _)| holder.name().is_some()) else {
         return Err(IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect()));
     };
@@ -150,6 +154,8 @@ mod tests {
             holder_of(certificate.der()).map(|(_, sender)| sender.principal.to_string()).ok()
         };
         assert_eq!(holder(&["Shop.client"]).unwrap(), "shop.client");
+        assert_eq!(holder(&["OPERATOR"]).unwrap(), "operator");
+        assert_eq!(holder(&["OPERATOR", "shop.client"]).unwrap(), "shop.client");
         assert_eq!(holder(&["client", "shop.client"]).unwrap(), "shop.client");
         assert_eq!(holder(&["alice.operator", "client"]).unwrap(), "client");
         assert_eq!(holder(&["*.operator", "a.b.operator", "a.node-1"]), None);

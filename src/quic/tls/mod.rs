@@ -2,5 +2,8 @@
 
 pub(super) mod authority;
 pub(super) mod credentials;
+pub(super) mod files;
 pub(super) mod identity;
+mod issuer;
+pub(super) mod provider;
 pub(super) mod token;

@@ -42,6 +42,9 @@ fn query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
         Query::Scan(scan) => scan.range,
         Query::Count(keys) | Query::Watch { range: keys, .. } => keys,
         Query::Version(name) => Range::key(name),
+        Query::Held { .. } => {
+            return Err(Denial::new("a restricted client may not list the keys of sessions"));
+        }
     };
     // Clients of all releases read the empty key to learn the current index.
     if keys == Range::key("") { Ok(()) } else { range(permissions, Access::Read, &keys) }
@@ -51,17 +54,23 @@ fn key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Result<(), 
     if key.starts_with(SYSTEM_PREFIX.as_bytes()) {
         return system_range(permissions, access, &Range::key(Bytes::copy_from_slice(key)));
     }
-    permissions.require(access, Resource::Key, key)
+    permissions.require_name(access, Resource::Key, key)
 }
 
 fn range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
     if keys.start().starts_with(SYSTEM_PREFIX.as_bytes()) {
         return system_range(permissions, access, keys);
     }
-    permissions.require(access, Resource::Key, keys.start())?;
+    if keys.is_single() {
+        return key(permissions, access, keys.start());
+    }
     if permissions.prefixes(access, Resource::Key).any(|prefix| keys.is_within(prefix.as_bytes())) {
         return Ok(());
     }
+    if *keys == Range::all() {
+        return Err(permissions.lacks(access, "all keys, so name a prefix"));
+    }
+    key(permissions, access, keys.start())?;
     Err(permissions.lacks(access, format_args!("the whole range from key {}", quoted(keys.start()))))
 }
 
@@ -71,19 +80,21 @@ fn system_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> 
     if prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
         return Ok(());
     }
+    if keys.is_single() && permissions.names(access, Resource::Key).any(|name| keys.start() == name) {
+        return Ok(());
+    }
     if let Some((name, length)) = system::queue_of(keys.start())
         && keys.is_within(&keys.start()[..length])
     {
-        return permissions.require(access, Resource::Lock, name);
+        return permissions.require_name(access, Resource::Lock, name);
     }
-    let is_of_group =
-        |prefix| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups(kind, prefix)));
+    let is_of_group = |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups(kind, grant)));
     let is_description = match access {
         Access::Read => is_within(system::DESCRIPTIONS),
         Access::Write => permissions.session.is_some_and(|own| is_within(&system::description(own))),
     };
-    let has_locks = permissions.prefixes(access, Resource::Lock).next().is_some();
-    if permissions.prefixes(access, Resource::Group).any(is_of_group) || (is_description && has_locks) {
+    let has_locks = permissions.granted(access, Resource::Lock).next().is_some();
+    if permissions.granted(access, Resource::Group).any(is_of_group) || (is_description && has_locks) {
         return Ok(());
     }
     Err(match system::group_of(keys.start()) {

@@ -89,12 +89,12 @@ pub struct Options {
     #[arg(long, default_value_t = CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
     connections: usize,
     /// Measurement time for each row, in seconds.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 8, value_parser = crate::values::seconds::<u64, 1, 3600>)]
     seconds: u64,
     /// Warm-up time before each measurement, in seconds.
     ///
     /// New nodes write faster after about ten seconds, once they have allocated their files.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(0..=3600))]
+    #[arg(long, default_value_t = 1, value_parser = crate::values::seconds::<u64, 0, 3600>)]
     warm_up: u64,
     /// Directory for the nodes' data, which selects the disk [default: the temporary directory].
     #[arg(long)]

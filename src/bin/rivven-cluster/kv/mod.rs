@@ -322,8 +322,10 @@ async fn watch(
     after: Option<LogIndex>,
     format: &Format,
 ) -> Result<(), Failure> {
+    // A watch that was never permitted fails here. One that loses its access waits for it.
+    client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
     let mut watch = client.watch(range.clone(), after).await?;
-    let (mut is_away, mut is_behind, mut printed) = (false, false, BTreeSet::new());
+    let (mut reported, mut is_behind, mut printed) = (None, false, BTreeSet::new());
     loop {
         let next = if is_behind {
             read_again(client, &range, &printed).await.map(|(changes, later)| {
@@ -343,16 +345,16 @@ async fn watch(
                 }
                 continue;
             }
-            Err(ClientError::Unavailable(reason)) => {
-                if !core::mem::replace(&mut is_away, true) {
-                    eprintln!("cannot watch, retrying: {reason}");
+            Err(error) if matches!(error, ClientError::Unavailable(_)) || error.denial().is_some() => {
+                if reported.replace(error.denial()) != Some(error.denial()) {
+                    eprintln!("cannot watch, retrying: {error}");
                 }
                 sleep(PAUSE).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        is_away = false;
+        reported = None;
         is_behind = false;
         let mut lines = Vec::new();
         for change in &changes {

@@ -123,7 +123,7 @@ pub struct ElectOptions {
     command: Vec<OsString>,
 }
 
-/// Options foreverything that is held under a lease.
+/// Options for everything that is held under a lease.
 #[derive(clap::Args)]
 struct LeaseOptions {
     /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
@@ -279,7 +279,7 @@ async fn hold(
         (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
             terms.report(command, &json!({ "event": "lost" }));
             eprintln!(
-                "error: {name:?} is lost: its lease expired, its key was deleted, or this client has lost its access"
+                "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
             LEASE_LOST
         }

@@ -26,7 +26,7 @@ pub struct GroupOptions {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// List all groups, each with its topic.
+    /// List the groups that you may read, each with its topic.
     List {
         #[command(flatten)]
         access: Access,

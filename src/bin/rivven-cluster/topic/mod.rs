@@ -131,17 +131,19 @@ struct RetentionOptions {
     #[arg(long, visible_alias = "retention-bytes", value_parser = crate::values::size)]
     keep_bytes: Option<u64>,
     /// Retention by age, in seconds or such as `12h` or `7d`. Records stay for 90 seconds beyond it.
-    #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::seconds::<u32, 0, 0xffff_ffff>)]
+    #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::long_time::<u32, 0, 0xffff_ffff>)]
     keep_seconds: Option<u32>,
 }
 
 impl RetentionOptions {
-    /// Warns of a limit of 0, which elsewhere disables a feature.
-    fn note_zero(&self) {
+    /// Warns of a limit of 0, which elsewhere disables a feature, and of a size that has lost its unit.
+    fn note_slips(&self) {
         if self.keep_bytes == Some(0) || self.keep_seconds == Some(0) {
             eprintln!(
                 "note: a retention of 0 deletes all records after 90 s; `topic configure --keep-all` keeps them"
             );
+        } else if let Some(bytes @ ..=1024) = self.keep_bytes {
+            eprintln!("note: each partition keeps only {bytes} bytes; write `{bytes}MiB` if you mean that");
         }
     }
 }
@@ -197,7 +199,7 @@ async fn offsets(
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep } => {
-            keep.note_zero();
+            keep.note_slips();
             let (client, manager) = access.partitions().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new = NewTopic {
@@ -220,7 +222,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Configure { access, name, min_in_sync, keep, keep_all } => {
-            keep.note_zero();
+            keep.note_slips();
             let (client, manager) = access.partitions().await?;
             let unknown = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager

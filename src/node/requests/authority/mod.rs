@@ -9,7 +9,7 @@ use crate::cluster_state::session::{LEASES, Proposal};
 use crate::node::context::Context;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{RepairMessage, StateMessage};
-use crate::node::protocol::request::{NodeRequest, RemoteRequest};
+use crate::node::protocol::request::{AccessQuery, NodeRequest, RemoteRequest};
 use crate::node::{Caller, Rejection, SnapshotMessage};
 use crate::partition::metadata::{Command, FenceReason};
 use crate::partition::replicas::io;
@@ -78,7 +78,16 @@ impl Rank {
             NodeRequest::Lineage => Rank::Removed,
             NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
-            NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
+            NodeRequest::Export(..)
+            | NodeRequest::Policy
+            | NodeRequest::ChangePolicy(_)
+            | NodeRequest::EndSessions(_) => Rank::Operator,
+            NodeRequest::Access(query) => match query {
+                AccessQuery::OwnGrants | AccessQuery::TopicNames(_) => Rank::Client,
+                AccessQuery::Sessions(..) | AccessQuery::HasSeen(_) | AccessQuery::TokenAuthorities => {
+                    Rank::Operator
+                }
+            },
             NodeRequest::Enroll(request) => match request {
                 EnrollmentRequest::Admit(_)
                 | EnrollmentRequest::AdmitProved(..)
@@ -180,7 +189,7 @@ pub(in crate::node) fn check_sender(cx: &Context, sender: &Sender, needed: Rank)
     let role = sender.principal.role();
     match (Rank::of(cx, role), role) {
         (rank, _) if rank >= needed => Ok(()),
-        (Rank::Removed, Caller::Node(node)) => Err(removed(node).into()),
+        (Rank::Removed, Caller::Node(node)) => Err(Denial::removed(node).into()),
         _ => Err(Rejection::Forbidden),
     }
 }
@@ -188,12 +197,6 @@ pub(in crate::node) fn check_sender(cx: &Context, sender: &Sender, needed: Rank)
 /// Returns whether a node has never been a member, and its name is revoked.
 pub(in crate::node) fn is_revoked(cx: &Context, node: NodeId) -> bool {
     Rank::of(cx, Caller::Node(node)) == Rank::Removed && !cx.was_removed(node)
-}
-
-fn removed(node: NodeId) -> Denial {
-    Denial::new(format!(
-        "node {node} was removed from the cluster; use a client's or an operator's certificate"
-    ))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use crate::base::id::{
 use crate::cluster_state::enrollment::JoiningNode;
 use crate::cluster_state::lineage::Origin;
 use crate::cluster_state::session::Ticket;
+use crate::cluster_state::session::{Release, SessionSelector, Termination};
 use crate::node::backup::data::ExportRequest;
 use crate::node::protocol::message::Greeting;
 use crate::node::protocol::message::PeerMessage;
@@ -222,6 +223,12 @@ fn extensions() -> Rows {
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
         NodeRequest::ChangePolicy(_) => NodeRequest::ChangePolicy(unrestrict), OPERATORS;
+        NodeRequest::EndSessions(_) => NodeRequest::EndSessions(Termination { sessions: Vec::new(), release: Release::AtExpiry }), OPERATORS;
+        NodeRequest::Access(AccessQuery::OwnGrants) => NodeRequest::Access(AccessQuery::OwnGrants), CLIENTS;
+        NodeRequest::Access(AccessQuery::TopicNames(_)) => NodeRequest::Access(AccessQuery::TopicNames(Vec::new())), CLIENTS;
+        NodeRequest::Access(AccessQuery::Sessions(..)) => NodeRequest::Access(AccessQuery::Sessions(SessionSelector::All, index)), OPERATORS;
+        NodeRequest::Access(AccessQuery::HasSeen(_)) => NodeRequest::Access(AccessQuery::HasSeen(access::Revocation::Name(Caller::Client.into()))), OPERATORS;
+        NodeRequest::Access(AccessQuery::TokenAuthorities) => NodeRequest::Access(AccessQuery::TokenAuthorities), OPERATORS;
     };
     let orders = kinds! { EnrollmentRequest, |order| Request::from(NodeRequest::Enroll(order));
         EnrollmentRequest::Admit(_) => EnrollmentRequest::Admit(newcomer()), MEMBERS;

@@ -3,11 +3,14 @@
 //! The applied policy is too old for most checks. A leader appends commands behind changes that it has not applied, a
 //! slow state machine delays a revocation, and a node that restarts begins with the policy of its snapshot.
 
+mod seen;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::seen::Seen;
 use crate::application::access::{Change, Policy, Sender};
 use crate::base::id::LogIndex;
 use crate::cluster_state::session::{ControlEntry, Stamp};
@@ -30,6 +33,7 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) sender: Option<Arc<Sender>>,
     /// Key of the fingerprints of this process.
     pub(in crate::node) secret: u64,
+    pub(in crate::node) seen: Seen,
 }
 
 impl LoggedPolicy {

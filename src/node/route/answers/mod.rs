@@ -93,6 +93,7 @@ impl<S: StateMachine> Node<S> {
                 return true;
             }
             ReadRequest::Policy => self.cx.node_reply(&NodeReply::Policy(self.cx.cluster_state.policy())),
+            ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
@@ -254,6 +255,7 @@ impl<S: StateMachine> Node<S> {
                 ReadRequest::State(..)
                 | ReadRequest::Applied
                 | ReadRequest::Policy
+                | ReadRequest::Access(..)
                 | ReadRequest::Metadata
                 | ReadRequest::News { .. }
                 | ReadRequest::Status

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::{OnlineBackupError, Output};
+use crate::application::access::DenialKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
@@ -66,7 +67,9 @@ impl Export<'_> {
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
-        let outdated = outdated.filter(|_| matches!(error, ClientError::Unavailable(_)));
+        let outdated = outdated.filter(|_| {
+            matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted)
+        });
         Err(outdated.map_or(error, |address| ClientError::NotUpgraded(format!("{address} {advice}"))).into())
     }
 

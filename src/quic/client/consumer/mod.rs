@@ -13,6 +13,7 @@ use self::fetcher::Fetcher;
 use super::budget::{MemoryShare, READ_BYTES};
 use super::leader_request::{RequestOutcome, Target};
 use super::lifecycle::Stage;
+use crate::application::access::DenialKind;
 use crate::application::state_machine::catch_panic;
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
@@ -91,6 +92,14 @@ pub enum ConsumeFailure {
         /// that far.
         from: Option<Offset>,
     },
+}
+
+impl ConsumeFailure {
+    /// Returns why the client has no access, like [`ClientError::denial`](crate::ClientError::denial).
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialKind> {
+        if let ConsumeFailure::Partition(error) = self { error.denial() } else { None }
+    }
 }
 
 impl From<Unanswered> for ConsumeFailure {

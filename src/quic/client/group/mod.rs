@@ -18,6 +18,7 @@ use super::group_positions::GroupPositions;
 use super::lease::Lease;
 use super::lifecycle::Stage;
 use super::partition_manager::PartitionManager;
+use crate::application::access::DenialKind;
 use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::base::id::Offset;
 use crate::base::machine::Machine as _;
@@ -73,11 +74,24 @@ pub enum GroupFailure {
 }
 
 impl GroupFailure {
+    /// Returns why the client has no access, like [`ClientError::denial`]. The member resumes when its access returns.
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialKind> {
+        match self {
+            GroupFailure::Client(error) => error.denial(),
+            GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => failure.denial(),
+            GroupFailure::Lost | GroupFailure::Unfit | GroupFailure::Lookup { .. } => None,
+        }
+    }
+
     /// Returns whether the failure is transient, such as an outage or a rebalance, so that you can continue to read.
+    ///
+    /// That includes a certificate that awaits its renewal, but neither a revocation nor a missing grant.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
         match self {
+            _ if matches!(self.denial(), Some(DenialKind::Expired | DenialKind::Untrusted)) => true,
             GroupFailure::Lost | GroupFailure::Lookup { .. } => true,
             GroupFailure::Unfit => false,
             GroupFailure::Client(error) => {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::application::access::DenialKind;
 use crate::base::id::{Offset, PartitionId};
 use crate::client::PartitionError;
 use crate::partition::records::{OpaqueBatch, Record};
@@ -43,6 +44,14 @@ pub enum ProduceFailure {
     /// The producer's background task has stopped. The record may or may not have been written.
     #[error("the producer has stopped")]
     Ended,
+}
+
+impl ProduceFailure {
+    /// Returns why the client has no access, like [`ClientError::denial`](crate::ClientError::denial).
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialKind> {
+        if let ProduceFailure::Partition(error) = self { error.denial() } else { None }
+    }
 }
 
 /// A record or an opaque batch that waits to be written.

@@ -7,9 +7,9 @@
 //! quinn draws random values from the operating system. Those that affect timing or packet sizes are derived from one
 //! seed instead, so that a simulation is reproducible.
 
+pub(in crate::quic) mod acceptor;
 pub(in crate::quic) mod joining;
 mod keys;
-mod provider;
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -29,8 +29,8 @@ use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
+use self::acceptor::Acceptor;
 use self::keys::{ResetKey, secrets};
-use self::provider::crypto_provider;
 use super::congestion::Congestion;
 use super::names::{Names, Resolver, SystemResolver};
 use super::trust::{Trust, verify};
@@ -39,6 +39,8 @@ use crate::application::access::{Principal, Sender};
 use crate::base::primitives::{lock, saturating_u32};
 use crate::base::rng::{Seed, Stream};
 use crate::node::Caller;
+use crate::quic::signal::Signal;
+use crate::quic::tls::provider::crypto_provider;
 use crate::quic::{Credentials, CredentialsError, Identity};
 
 /// Purpose of an endpoint.
@@ -218,6 +220,10 @@ pub(in crate::quic) struct Endpoint {
     /// What the present configurations were made of.
     source: Arc<Mutex<(TlsSettings, Credentials)>>,
     pub(in crate::quic) trust: Arc<Trust>,
+    /// `None` for a client.
+    acceptor: Arc<Mutex<Option<Acceptor>>>,
+    /// Number of times that the certificate was replaced. It grows after the configurations have changed.
+    pub(in crate::quic) generation: Signal<u64>,
 }
 
 impl core::ops::Deref for Endpoint {
@@ -237,6 +243,11 @@ impl Endpoint {
     /// Returns the name and the ID of the current certificate.
     pub(in crate::quic) fn sender(&self) -> Sender {
         lock(&self.source).1.sender()
+    }
+
+    /// Returns the current configuration for incoming connections, unless this is the endpoint of a client.
+    pub(in crate::quic) fn acceptor(&self) -> Option<Acceptor> {
+        lock(&self.acceptor).clone()
     }
 
     /// Dials with the current credentials.
@@ -275,12 +286,16 @@ impl ReloadableEndpoint {
         let mut tls_settings = self.tls_settings.clone();
         tls_settings.renewals += 1;
         check_chain(&tls_settings.crypto, &*tls_settings.wall, credentials)?;
-        let (server, client) =
-            (server_config(&tls_settings, credentials)?, client_config(&tls_settings, credentials)?);
-        self.endpoint.set_server_config(server);
+        let (acceptor, client) =
+            (acceptor(&tls_settings, credentials)?, client_config(&tls_settings, credentials)?);
+        self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
+        *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client) = client;
-        lock(&self.endpoint.source).1 = credentials.clone();
+        let before = core::mem::replace(&mut lock(&self.endpoint.source).1, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
+        if before.chain != credentials.chain {
+            self.endpoint.generation.set(self.endpoint.generation.get() + 1);
+        }
         self.tls_settings = tls_settings;
         export_expiry(&self.tls_settings.purpose, credentials);
         Ok(())
@@ -310,7 +325,8 @@ pub(in crate::quic) fn open(
     if !matches!(purpose, EndpointRole::Gossip(_)) {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
-    let server = server_config(&tls_settings, credentials)?;
+    let acceptor = acceptor(&tls_settings, credentials)?;
+    let server = acceptor.as_ref().map(Acceptor::config);
     let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
     let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
@@ -318,7 +334,8 @@ pub(in crate::quic) fn open(
     let source = Arc::new(Mutex::new((tls_settings.clone(), credentials.clone())));
     let trust =
         Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
-    let endpoint = Endpoint { quinn, client, names, source, trust };
+    let acceptor = Arc::new(Mutex::new(acceptor));
+    let endpoint = Endpoint { quinn, client, names, source, trust, acceptor, generation: Signal::new(0) };
     let identity = credentials.identity().clone();
     export_expiry(purpose, credentials);
     Ok((endpoint.clone(), ReloadableEndpoint { endpoint, identity, tls_settings }))
@@ -394,16 +411,20 @@ impl Credentials {
     /// Fails like [`verify`](Self::verify).
     pub fn trusted_by(mut self, others: &Credentials) -> Result<Credentials, CredentialsError> {
         let issuers = core::mem::replace(&mut self.authorities, others.authorities.clone());
-        self.chain.extend(issuers.into_iter().filter(|issuer| !others.authorities.contains(issuer)));
+        for issuer in issuers {
+            if !others.authorities.contains(&issuer) && !self.chain.contains(&issuer) {
+                self.chain.push(issuer);
+            }
+        }
         self.verify().map(|()| self)
     }
 }
 
 /// Returns how the endpoint accepts connections. Those of clients accept none.
-fn server_config(
+fn acceptor(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
-) -> Result<Option<quinn::ServerConfig>, CredentialsError> {
+) -> Result<Option<Acceptor>, CredentialsError> {
     let TlsSettings { crypto, wall, entropy, purpose, .. } = tls_settings;
     if matches!(purpose, EndpointRole::Client) {
         return Ok(None);
@@ -414,7 +435,7 @@ fn server_config(
     let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(in_tls)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::clone(&verifier))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(in_tls)?;
     tls.alpn_protocols = vec![purpose.protocol().to_vec()];
@@ -424,7 +445,9 @@ fn server_config(
         tls.session_storage = Arc::new(Sessions { kept, resumed });
         tls.send_tls13_tickets = TICKETS;
     }
-    let crypto = QuicServerConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+    let tls = Arc::new(tls);
+    let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
+        .map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(*entropy).1));
     let mut transport = transport_config(purpose);
     if matches!(purpose, EndpointRole::Node) {
@@ -434,7 +457,7 @@ fn server_config(
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     config.validation_token_config(tokens);
-    Ok(Some(config))
+    Ok(Some(Acceptor { quic: config, tls, verifier }))
 }
 
 fn client_config(

@@ -12,6 +12,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
 use super::printing::Printer;
+use super::retries::Retries;
 use super::{ConsumeOptions, OnDeletion, OnDivergence};
 use crate::output::Failure;
 use crate::records::group::rows;
@@ -28,6 +29,7 @@ pub async fn consume(
     options: &ConsumeOptions,
     group: &str,
     partitions: Arc<PartitionManager>,
+    retries: Retries,
 ) -> Result<(), Failure> {
     if let StartAt::Offset(offset) = options.from {
         return Err(Failure(format!(
@@ -47,7 +49,7 @@ pub async fn consume(
     let consumer = GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, settings).await?;
     let stops = Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let takes_over_by = Instant::now() + lifetime + LAST_RECORD_TIMEOUT;
-    let mut member = Member { options, group, partitions, consumer, printer, stops, takes_over_by };
+    let mut member = Member { options, group, partitions, consumer, printer, stops, retries, takes_over_by };
     let printed = member.print_all().await;
     let closed = member.consumer.close().await;
     printed.and(closed.map_err(Failure::from))
@@ -60,6 +62,7 @@ struct Member<'a> {
     consumer: GroupConsumer,
     printer: Printer,
     stops: Signals,
+    retries: Retries,
     /// Time by which the lease of a member that had crashed before this one joined has expired.
     takes_over_by: Instant,
 }
@@ -78,8 +81,17 @@ impl Member<'_> {
                 next = next => next,
             };
             let continues = match next {
-                Ok(Some(records)) => self.print(records).await?,
+                Ok(Some(records)) => {
+                    self.retries.succeeded();
+                    self.print(records).await?
+                }
                 Ok(None) => self.may_take_over().await?,
+                Err(failure) if failure.denial().is_some_and(|denial| self.retries.outlasts(denial)) => {
+                    if self.retries.is_new(failure.denial()) {
+                        eprintln!("cannot read, retrying: {failure}");
+                    }
+                    true
+                }
                 Err(failure) if follows && failure.is_temporary() => {
                     eprintln!("cannot read, retrying: {failure}");
                     true

@@ -3,6 +3,7 @@
 mod in_group;
 mod position_file;
 mod printing;
+mod retries;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 
 use self::position_file::PositionFile;
 use self::printing::Printer;
+use self::retries::Retries;
 use super::{Form, start_at};
 use crate::access::Access;
 use crate::output::Failure;
@@ -27,6 +29,8 @@ use crate::output::Failure;
 const EMPTY_ANSWERS_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
+/// The same after a denial.
+const DENIED_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a node holds a read of `--follow` while the partition has no new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// How often a position is stored.
@@ -45,7 +49,7 @@ pub struct ConsumeOptions {
     /// Where to start: `earliest`, `latest` or an offset. A stored position takes precedence.
     #[arg(long, default_value = "earliest", value_parser = start_at)]
     from: StartAt,
-    /// Wait for new records until interrupted, and retry while the cluster is unavailable.
+    /// Wait for new records until interrupted, and retry while the cluster is unavailable or access is withdrawn.
     #[arg(long)]
     follow: bool,
     /// Stop after this many records. The stored position is then the one after the last of them.
@@ -124,15 +128,20 @@ impl ConsumeOptions {
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
+    let retries = Retries::begin(options, &client).await;
     let ended = match &options.group {
-        Some(group) => in_group::consume(options, group, Arc::new(partitions)).await,
-        None => consume_alone(options, Arc::new(partitions)).await,
+        Some(group) => in_group::consume(options, group, Arc::new(partitions), retries).await,
+        None => consume_alone(options, Arc::new(partitions), retries).await,
     };
     client.close();
     ended
 }
 
-async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManager>) -> Result<(), Failure> {
+async fn consume_alone(
+    options: &ConsumeOptions,
+    partitions: Arc<PartitionManager>,
+    retries: Retries,
+) -> Result<(), Failure> {
     let topic = &options.topic;
     let mut numbers = match options.partition {
         Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
@@ -161,7 +170,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
             None => (Consumer::new(partitions.clone(), topic, number, from.unwrap_or(added)), from),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
-        let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, is_away: false };
+        let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, retries };
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
@@ -261,8 +270,7 @@ struct Reader {
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
     follows: bool,
-    /// Whether the current outage was reported.
-    is_away: bool,
+    retries: Retries,
 }
 
 impl Reader {
@@ -284,7 +292,7 @@ impl Reader {
                     continue;
                 }
             };
-            self.is_away = false;
+            self.retries.succeeded();
             wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { PAUSE };
             empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
             let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
@@ -347,6 +355,13 @@ impl Reader {
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
     async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+        if let Some(denial) = failure.denial().filter(|denial| self.retries.outlasts(*denial)) {
+            if self.retries.is_new(Some(denial)) {
+                eprintln!("cannot read partition {}, retrying: {failure}", self.number);
+            }
+            sleep(DENIED_PAUSE).await;
+            return Ok(());
+        }
         let ConsumeFailure::TooLate(reason) = &failure else {
             let at = self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
             return Err(Failure(format!("partition {}{}: {failure}", self.number, at.unwrap_or_default())));
@@ -354,7 +369,7 @@ impl Reader {
         if !self.follows {
             return Err(Failure(format!("partition {}: {failure}", self.number)));
         }
-        if !core::mem::replace(&mut self.is_away, true) {
+        if self.retries.is_new(None) {
             eprintln!("cannot read partition {}, retrying: {reason}", self.number);
         }
         sleep(PAUSE).await;

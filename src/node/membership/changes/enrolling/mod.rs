@@ -63,7 +63,7 @@ pub(in crate::node) fn answer_enrollment(
                 .enrollment()
                 .admissions
                 .iter()
-                .filter(|(_, open)| open.certificate.is_none());
+                .filter(|(node, open)| open.certificate.is_none() && !is_revoked(cx, **node));
             Ok(EnrollmentResponse::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
         EnrollmentRequest::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),

@@ -1,12 +1,18 @@
 //! Named certificates, grants, revocations and the audit log, on real processes.
 
+mod changes;
+mod issuing;
+mod renewal;
+
 use std::fs::{self, File};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+use rivven_cluster::Client;
 use rivven_cluster::config::ClientFile;
 
+use crate::commands::succeeded;
 use crate::partitions_cli::{PARTITIONING, active, fed};
 use crate::support::{Nodes, rivven, text};
 use crate::waiting::{retry, until};
@@ -76,6 +82,22 @@ impl Site {
         let output = self.run(name, line);
         let error = text(&output.stderr);
         assert!(!output.status.success() && error.contains(reason), "{name}: {line}: {error}");
+    }
+
+    /// Runs a command line as it is, and returns its output.
+    fn succeeds(&self, line: &str) -> String {
+        succeeded(&self.command(line).output().expect("it runs"))
+    }
+
+    /// Runs a command with the file of node 1, and returns what it has written to standard error.
+    fn notes(&self, line: &str) -> String {
+        let output = self.run("node", line);
+        succeeded(&output);
+        text(&output.stderr)
+    }
+
+    fn client(&self, name: &str) -> Client {
+        Client::from_file(self.0.folder.path().join(format!("{name}.pem"))).expect("a client's file")
     }
 
     fn issue(&self, name: &str) {

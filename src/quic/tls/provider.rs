@@ -6,7 +6,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, SignatureScheme};
 
 /// Returns the provider that the application has installed, or else the one that the Cargo features select.
-pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
+pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
     match CryptoProvider::get_default() {
         // An application that was written for ring may have installed any provider for its other connections.
         Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !is_sufficient(installed) => {

@@ -1,0 +1,75 @@
+//! [`Denial`]: why a caller may not make a request.
+//!
+//! Released nodes and clients exchange only the text of a denial. So this module writes the texts that have a
+//! [kind](DenialKind), and recognizes them.
+
+use core::fmt;
+
+use crate::base::id::NodeId;
+
+/// What follows the name or the certificate in the text of a revocation, in all releases.
+const REVOKED: &str = " is revoked; ";
+/// What follows the ID of a removed node, in all releases.
+const REMOVED: &str = " was removed from the cluster; ";
+/// Beginning of the text for a certificate that did not pass the transport.
+const REFUSED: &str = "the connection was refused: ";
+
+/// The reason why a caller may not make a request. The caller and the audit log get this text.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub struct Denial(String);
+
+impl Denial {
+    /// Creates a denial with your own text.
+    #[must_use]
+    pub fn new(reason: impl Into<String>) -> Denial {
+        Denial(reason.into())
+    }
+
+    pub(super) fn revoked(subject: impl fmt::Display, advice: &str) -> Denial {
+        Denial(format!("{subject}{REVOKED}{advice}"))
+    }
+
+    pub(crate) fn removed(node: NodeId) -> Denial {
+        Denial(format!("node {node}{REMOVED}use a client's or an operator's certificate"))
+    }
+
+    /// Creates the denial for a connection that has failed because of its certificates.
+    pub(crate) fn refused(reason: &str) -> Denial {
+        Denial(format!("{REFUSED}{reason}"))
+    }
+}
+
+/// What has to change before a denied request can succeed. See [`ClientError::denial`](crate::ClientError::denial).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum DenialKind {
+    /// The caller lacks a grant or a role for this request. Other requests may succeed.
+    Permission,
+    /// Its name or its certificate is revoked, or it is a node that was removed.
+    Revoked,
+    /// Its certificate or its CA has expired, or is not valid yet. Renew it.
+    Expired,
+    /// The caller and the nodes do not accept each other, for example because their CAs differ.
+    Untrusted,
+}
+
+impl DenialKind {
+    /// Returns the kind of the denial with this text.
+    pub(crate) fn of(text: &str) -> DenialKind {
+        // Keys and other names of the user are quoted.
+        let own_words = text.split('"').next().unwrap_or_default();
+        if own_words.contains(REVOKED) || own_words.contains(REMOVED) {
+            DenialKind::Revoked
+        } else if !own_words.starts_with(REFUSED) {
+            DenialKind::Permission
+        } else if ["has expired", "have expired", "certificate expired"]
+            .iter()
+            .any(|it| own_words.contains(it))
+        {
+            DenialKind::Expired
+        } else {
+            DenialKind::Untrusted
+        }
+    }
+}

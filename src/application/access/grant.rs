@@ -1,0 +1,178 @@
+//! [`Grant`]: access to the resources of one kind that have a prefix or a name.
+
+use core::fmt;
+use core::str::FromStr;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::principal::ParseError;
+
+/// Read or write access. Write access includes read access.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// Read, watch and consume.
+    Read,
+    /// Also create, change and delete.
+    Write,
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Access::Read => "read",
+            Access::Write => "write",
+        })
+    }
+}
+
+/// The kind of thing that a [`Grant`] applies to.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Resource {
+    /// Keys of the key-value store.
+    Key,
+    /// Locks, elections, semaphores, barriers and services.
+    Lock,
+    /// Topics and their records.
+    Topic,
+    /// Consumer groups and their positions.
+    Group,
+    /// Whatever the [`Authorizer`](super::Authorizer) of your state machine names.
+    Custom,
+}
+
+impl Resource {
+    const ALL: [Resource; 5] =
+        [Resource::Key, Resource::Lock, Resource::Topic, Resource::Group, Resource::Custom];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Resource::Key => "key",
+            Resource::Lock => "lock",
+            Resource::Topic => "topic",
+            Resource::Group => "group",
+            Resource::Custom => "custom",
+        }
+    }
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for Resource {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Resource, ParseError> {
+        Resource::ALL.into_iter().find(|resource| resource.as_str() == text).ok_or(ParseError::Resource)
+    }
+}
+
+/// Access to all resources of one kind whose names begin with a prefix, or to the one with exactly that name.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub struct Grant {
+    /// Whether the client may only read.
+    pub access: Access,
+    /// The kind of resource.
+    pub resource: Resource,
+    /// The prefix. The empty one matches every name.
+    pub prefix: String,
+    /// Whether `prefix` is a whole name, and matches no longer one.
+    pub is_exact: bool,
+}
+
+impl Grant {
+    /// Creates a grant for a prefix.
+    #[must_use]
+    pub fn new(access: Access, resource: Resource, prefix: impl Into<String>) -> Grant {
+        Grant { access, resource, prefix: prefix.into(), is_exact: false }
+    }
+
+    /// Creates a grant for exactly one name. It needs feature level [`ACCESS_CHANGES`](super::ACCESS_CHANGES).
+    #[must_use]
+    pub fn exact(access: Access, resource: Resource, name: impl Into<String>) -> Grant {
+        Grant { access, resource, prefix: name.into(), is_exact: true }
+    }
+
+    /// Returns a grant for each kind of resource, all with the same prefix.
+    #[must_use]
+    pub fn all(access: Access, prefix: &str) -> Vec<Grant> {
+        Resource::ALL.into_iter().map(|resource| Grant::new(access, resource, prefix)).collect()
+    }
+
+    /// Returns whether these grants leave nothing out.
+    pub(super) fn cover_everything(grants: &[Grant]) -> bool {
+        Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.is_exact { '=' } else { ':' };
+        write!(f, "{} {}{separator}{:?}", self.access, self.resource, self.prefix)
+    }
+}
+
+/// A grant in JSON and other text formats.
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "Grant")]
+struct Readable<T> {
+    access: Access,
+    resource: Resource,
+    prefix: T,
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    exact: bool,
+}
+
+/// A grant in the log and on the wire, where a struct cannot gain a field.
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "Grant")]
+struct Compact<T> {
+    access: Scope,
+    resource: Resource,
+    prefix: T,
+}
+
+/// An [`Access`], and whether it is exact. Feature level 5 has the first two variants.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Scope {
+    Read,
+    Write,
+    Exact(Access),
+}
+
+impl Serialize for Grant {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Grant { access, resource, ref prefix, is_exact } = *self;
+        if serializer.is_human_readable() {
+            return Readable { access, resource, prefix, exact: is_exact }.serialize(serializer);
+        }
+        let access = match access {
+            _ if is_exact => Scope::Exact(access),
+            Access::Read => Scope::Read,
+            Access::Write => Scope::Write,
+        };
+        Compact { access, resource, prefix }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Grant {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Grant, D::Error> {
+        if deserializer.is_human_readable() {
+            let Readable { access, resource, prefix, exact } = Readable::deserialize(deserializer)?;
+            return Ok(Grant { access, resource, prefix, is_exact: exact });
+        }
+        let Compact { access, resource, prefix } = Compact::<String>::deserialize(deserializer)?;
+        Ok(match access {
+            Scope::Read => Grant::new(Access::Read, resource, prefix),
+            Scope::Write => Grant::new(Access::Write, resource, prefix),
+            Scope::Exact(access) => Grant::exact(access, resource, prefix),
+        })
+    }
+}

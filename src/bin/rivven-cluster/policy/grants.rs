@@ -1,0 +1,108 @@
+//! Reads and prints grants, and warns of those that are probably mistakes.
+
+use rivven_cluster::access::{Access, Grant, Resource};
+
+/// The grants on a command line.
+#[derive(clap::Args)]
+pub struct GrantOptions {
+    /// Reading, such as `key:config/` for a prefix, or `key=config/mode` for exactly one name.
+    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Read, text))]
+    read: Vec<Argument>,
+    /// Reading and writing, such as `topic:orders-` or `topic=orders`.
+    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Write, text))]
+    write: Vec<Argument>,
+}
+
+/// The grants of one argument, which differ only in their kind.
+#[derive(Clone)]
+struct Argument(Vec<Grant>);
+
+fn parse(access: Access, text: &str) -> Result<Argument, String> {
+    let (kind, name) =
+        text.split_once([':', '=']).ok_or("expected KIND:PREFIX or KIND=NAME, such as key:shop/")?;
+    let mut grants = Grant::all(access, name);
+    if kind != "all" {
+        let resource: Resource =
+            kind.parse().map_err(|error| format!("{error}; `all` stands for each of them"))?;
+        grants.retain(|grant| grant.resource == resource);
+    }
+    for grant in &mut grants {
+        grant.is_exact = text[kind.len()..].starts_with('=');
+    }
+    Ok(Argument(grants))
+}
+
+impl GrantOptions {
+    /// Iterates over the grants of each argument.
+    pub fn arguments(&self) -> impl Iterator<Item = &[Grant]> {
+        self.read.iter().chain(&self.write).map(|argument| &argument.0[..])
+    }
+
+    pub fn all(&self) -> Vec<Grant> {
+        self.arguments().flatten().cloned().collect()
+    }
+
+    /// Warns of each argument that matches nothing or everything.
+    pub fn note_slips(&self) {
+        for slip in self.arguments().filter_map(slip) {
+            eprintln!("note: {slip}");
+        }
+    }
+}
+
+fn slip(grants: &[Grant]) -> Option<String> {
+    let Grant { resource, prefix: name, is_exact, .. } = grants.first()?;
+    let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
+    let is_of_topics = grants.iter().any(|grant| grant.resource == Resource::Topic);
+    let is_quote = |letter: char| "\"'“”‘’".contains(letter);
+    let problem = if name.is_empty() && *is_exact {
+        "matches only the empty name; is a variable unset?"
+    } else if name.is_empty() {
+        "matches everything, because its prefix is empty"
+    } else if name.contains(',') {
+        "is one grant with a comma, and probably matches nothing; repeat the option for each grant"
+    } else if name.contains('*') {
+        "probably matches nothing: `*` is an ordinary character, and a prefix needs no wildcard"
+    } else if name.trim() != name
+        || name.contains(|it: char| it.is_control() || "\u{feff}\u{200b}".contains(it))
+    {
+        "has white space at an end or an invisible character, and probably matches nothing"
+    } else if name.starts_with(is_quote) || name.starts_with('$') {
+        "begins with a quote or a variable, and probably matches nothing"
+    } else if is_of_topics && !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    {
+        "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
+    } else if *is_exact && name.ends_with('/') {
+        "matches only this very name; write `:` instead of `=` for a prefix"
+    } else {
+        return None;
+    };
+    Some(format!("{kind}{}{name:?} {problem}", if *is_exact { '=' } else { ':' }))
+}
+
+/// Describes the grants of a caller, which has `None` if it is unrestricted.
+pub fn listed(grants: Option<&[Grant]>) -> String {
+    match grants {
+        None => "full access".to_owned(),
+        Some([]) => "nothing".to_owned(),
+        Some(grants) => Vec::from_iter(grants.iter().map(ToString::to_string)).join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grant_that_matches_nothing_or_everything_gets_a_note() {
+        let has_note = |text| slip(&parse(Access::Write, text).unwrap().0).is_some();
+        for text in
+            ["key:", "key=", "all:a/", "topic:a,b", "key: a", "key:a\r", "key:a*", "key:'a'", "key=a/"]
+        {
+            assert!(has_note(text), "{text}");
+        }
+        for text in ["key:shop/", "all:a-", "topic=orders", "key:a=b", "key=a:b", "lock:nightly job"] {
+            assert!(!has_note(text), "{text}");
+        }
+    }
+}

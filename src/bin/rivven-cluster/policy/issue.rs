@@ -1,0 +1,174 @@
+//! `access issue`: writes or renews a certificate, and says what it may do.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rivven_cluster::access::{CertificateId, Principal};
+use rivven_cluster::config::ClientFile;
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{Authority, Credentials};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::grants::listed;
+use crate::access::{Access, Cluster};
+use crate::output::Failure;
+use crate::values;
+
+/// Maximum time for asking the cluster what the certificate may do. The command also works without a running cluster.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args)]
+pub struct Issuance {
+    /// Name of the holder, such as `shop.client` or `alice.operator`. `node-ID` renews the files of the node of --config.
+    name: Principal,
+    /// Time until the certificate expires, such as `12h`, `90d` or `1y`.
+    #[arg(long, default_value = "90d", value_parser = values::certificate_ttl, value_name = "TIME")]
+    ttl: u64,
+    /// File to write or replace. The default is the name with the extension `.pem`.
+    #[arg(long, value_name = "FILE", value_parser = values::created())]
+    out: Option<PathBuf>,
+    /// Directory that contains ca.pem and ca.key. The default is that of the node.
+    #[arg(long, value_name = "DIR")]
+    authority: Option<PathBuf>,
+    /// Addresses at which the holder reaches the nodes, separated by commas. The default is those that --config knows.
+    #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',')]
+    addresses: Vec<PeerName>,
+}
+
+impl Issuance {
+    pub async fn run(&self, access: &Access) -> Result<(), Failure> {
+        let (cluster, name) = (access.cluster()?, self.name);
+        let expires = SystemTime::now() + Duration::from_secs(self.ttl);
+        let credentials = self.issue(access, &cluster, expires)?;
+        let is_printed = self.out.as_deref().is_some_and(is_standard_output);
+        let say = |line: String| if is_printed { eprintln!("{line}") } else { println!("{line}") };
+        let (path, previous) = match name.role() {
+            Caller::Node(_) => self.write_for_node(&cluster, &credentials)?,
+            Caller::Client | Caller::Operator => self.write_file(&cluster, &credentials)?,
+        };
+        say(format!("created {} for {name}; keep it secret", path.display()));
+        if let Some(id) = credentials.sender().certificate {
+            say(format!("certificate  {id}"));
+        }
+        let until = credentials
+            .expires()
+            .and_then(|until| OffsetDateTime::from_unix_timestamp(until.try_into().ok()?).ok());
+        if let Some(until) = until.and_then(|until| until.format(&Rfc3339).ok()) {
+            say(format!("expires      {until}"));
+        }
+        if let Some(id) = previous {
+            say(format!("replaces     {id}, which works until it expires or is revoked"));
+        }
+        say(format!("access       {}", describe_access(&cluster, &credentials).await));
+        if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
+            eprintln!("note: the certificate expires before --ttl is over, because its CA does");
+        }
+        if path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
+            eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
+        }
+        Ok(())
+    }
+
+    fn issue(&self, access: &Access, cluster: &Cluster, expires: SystemTime) -> Result<Credentials, Failure> {
+        let own =
+            cluster.node.as_ref().map(|node| &node.authority).filter(|folder| Authority::exists(folder));
+        let folder = self.authority.as_ref().or(own).ok_or_else(|| {
+            Failure(
+                "this host has no CA key; pass the directory with ca.pem and ca.key as --authority"
+                    .to_owned(),
+            )
+        })?;
+        let cluster_name = cluster.credentials.identity().cluster.clone();
+        let credentials = Authority::read(folder)?.issue_named(self.name, cluster_name, expires)?;
+        credentials.trusted_by(&cluster.credentials).map_err(|error| {
+            Failure(format!(
+                "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
+                access.config.display(),
+                folder.display()
+            ))
+        })
+    }
+
+    /// Writes the file of a client or an operator. Returns its path, and the certificate that it had before.
+    fn write_file(
+        &self,
+        cluster: &Cluster,
+        credentials: &Credentials,
+    ) -> Result<(PathBuf, Option<CertificateId>), Failure> {
+        let name = self.name;
+        let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
+        // Reading a pipe would block.
+        let has_content = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+        let previous =
+            has_content.then(|| ClientFile::read(&path).ok()).flatten().map(|file| file.credentials.sender());
+        if has_content && previous.is_none_or(|holder| holder.principal != name) {
+            return Err(Failure(format!(
+                "{} exists, and is not a file of {name}; choose another one with --out",
+                path.display()
+            )));
+        }
+        let addresses = if self.addresses.is_empty() { &cluster.addresses } else { &self.addresses };
+        let mut file = ClientFile::new(addresses.clone(), credentials.clone());
+        file.lineage = cluster.lineage;
+        file.write(&path)?;
+        Ok((path, previous.and_then(|holder| holder.certificate)))
+    }
+
+    /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
+    fn write_for_node(
+        &self,
+        cluster: &Cluster,
+        credentials: &Credentials,
+    ) -> Result<(PathBuf, Option<CertificateId>), Failure> {
+        let node =
+            cluster.node.as_ref().filter(|node| Caller::Node(node.settings.node_id) == self.name.role());
+        let Some(node) = node.filter(|_| self.out.is_none() && self.addresses.is_empty()) else {
+            return Err(Failure(format!(
+                "a node gets its certificate with `join`, or with `certs`; to renew that of {}, pass its file as --config, \
+                 without --out and --address",
+                self.name
+            )));
+        };
+        let tls = &node.runnable.tls;
+        if tls.cert != tls.key && [&tls.cert, &tls.key].contains(&&tls.ca) {
+            return Err(Failure(format!(
+                "{} would lose its CAs; move them to a file of their own",
+                tls.ca.display()
+            )));
+        }
+        let previous = CertificateId::read(&tls.cert).ok().map(|(id, _)| id);
+        credentials.write(&tls.cert, &tls.key)?;
+        Ok((tls.key.clone(), previous))
+    }
+}
+
+fn is_standard_output(path: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    identity(path).is_some_and(|own| Some(own) == identity(Path::new("/dev/stdout")))
+}
+
+/// Asks the cluster, with the new certificate, what that may do.
+async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String {
+    let unrestricted = match credentials.identity().caller {
+        Caller::Client => "full access to all data, until `access restrict` narrows it",
+        Caller::Operator => "full access, including the members, the policy and backups",
+        Caller::Node(_) => "full access, as a node",
+    };
+    let unconfirmed =
+        format!("unconfirmed, because the cluster has not answered; by default, {unrestricted}");
+    let Ok(client) = cluster.open(credentials, TIMEOUT) else { return unconfirmed };
+    let grants = client.own_grants().await;
+    client.close();
+    match grants {
+        Ok(None) => unrestricted.to_owned(),
+        Ok(grants) => listed(grants.as_deref()),
+        Err(error) if error.denial().is_some() => {
+            eprintln!("note: the cluster does not accept this certificate now: {error}");
+            "none".to_owned()
+        }
+        Err(_) => unconfirmed,
+    }
+}

@@ -1,0 +1,289 @@
+//! `access`: issues named certificates, restricts clients, and revokes names and certificates.
+
+mod grants;
+mod issue;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use rivven_cluster::access::{CertificateId, Grant, Permissions, Policy, Principal, Revocation, Sender};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::Client;
+use serde_json::json;
+
+use self::grants::{GrantOptions, listed};
+use self::issue::Issuance;
+use crate::access::Access;
+use crate::output::{Failure, print_json};
+
+/// Issue named certificates, restrict clients, and revoke access.
+///
+/// A name is `NAME.client` or `NAME.operator`. Certificates without a name are `client` and `operator`. Except for
+/// `issue` and `show`, these commands need an operator certificate.
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(clap::Subcommand)]
+enum Action {
+    /// Write one file with a new certificate, its key, the CAs and the addresses. Pass it to commands as --config.
+    Issue {
+        #[command(flatten)]
+        access: Access,
+        #[command(flatten)]
+        issue: Issuance,
+    },
+    /// Restrict a client to these grants, which replace its earlier ones.
+    ///
+    /// A grant is KIND:PREFIX or KIND=NAME, where KIND is key, lock, topic, group, custom or all. An empty prefix matches every name.
+    /// The grants of `client` also apply to every client that has none of its own.
+    Restrict {
+        #[command(flatten)]
+        access: Access,
+        /// Name of the client, such as `shop.client`.
+        name: Principal,
+        #[command(flatten)]
+        grants: GrantOptions,
+        /// Allow nothing.
+        #[arg(long, conflicts_with_all = ["read", "write"], required_unless_present_any = ["read", "write"])]
+        nothing: bool,
+    },
+    /// Add grants to those of a restricted client.
+    Grant {
+        #[command(flatten)]
+        access: Access,
+        #[command(flatten)]
+        edit: Edit,
+    },
+    /// Remove single grants of a restricted client.
+    Withdraw {
+        #[command(flatten)]
+        access: Access,
+        #[command(flatten)]
+        edit: Edit,
+    },
+    /// Remove the grants of a client. It then has those of `client`, or else full access.
+    Unrestrict {
+        #[command(flatten)]
+        access: Access,
+        /// Name of the client.
+        name: Principal,
+    },
+    /// End the access of a name or a certificate, on open connections, too.
+    Revoke {
+        #[command(flatten)]
+        access: Access,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Withdraw a revocation.
+    Reinstate {
+        #[command(flatten)]
+        access: Access,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show the name and the grants of your own certificate.
+    Show {
+        #[command(flatten)]
+        access: Access,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the restrictions and revocations.
+    List {
+        #[command(flatten)]
+        access: Access,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("grants").args(["read", "write"]).required(true).multiple(true))]
+struct Edit {
+    /// Name of the client, such as `shop.client`.
+    name: Principal,
+    #[command(flatten)]
+    grants: GrantOptions,
+}
+
+#[derive(clap::Args)]
+#[group(required = true, multiple = false)]
+struct Target {
+    /// A name, which stands for all of its certificates, including future ones.
+    name: Option<Principal>,
+    /// One certificate: its file, or the ID that `access issue` and the audit log print.
+    #[arg(long, value_name = "FILE|ID")]
+    certificate: Option<PathBuf>,
+}
+
+impl Target {
+    fn revocation(&self) -> Result<Revocation, Failure> {
+        let Some(certificate) = &self.certificate else {
+            return Ok(Revocation::Name(self.name.expect("clap requires one of the two")));
+        };
+        let text = certificate.to_str().unwrap_or_default().trim();
+        if let Ok(id) = text.parse() {
+            return Ok(Revocation::Certificate(id));
+        }
+        let digits = text.strip_prefix("serial=").or(text.strip_prefix("0x")).unwrap_or(text);
+        if digits.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':') && !certificate.exists() {
+            return Err(Failure(
+                "this is neither a file nor the ID of a certificate, which has 32 hexadecimal digits and differs from its \
+                 serial number and its fingerprint; pass the file of the certificate"
+                    .to_owned(),
+            ));
+        }
+        Ok(Revocation::Certificate(CertificateId::read(certificate)?.0))
+    }
+}
+
+pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
+    let client = match action {
+        Action::Issue { access, issue } => return issue.run(access).await,
+        Action::Show { access, json } => return show(access, *json).await,
+        Action::Restrict { access, .. }
+        | Action::Grant { access, .. }
+        | Action::Withdraw { access, .. }
+        | Action::Unrestrict { access, .. }
+        | Action::Revoke { access, .. }
+        | Action::Reinstate { access, .. }
+        | Action::List { access, .. } => access.as_operator().client()?,
+    };
+    match action {
+        Action::Restrict { name, grants, .. } => {
+            grants.note_slips();
+            client.restrict(*name, grants.all()).await?;
+            report(&client, name).await?;
+        }
+        Action::Grant { edit: Edit { name, grants }, .. } => {
+            grants.note_slips();
+            client.grant(*name, grants.all()).await?;
+            report(&client, name).await?;
+        }
+        Action::Withdraw { edit, .. } => withdraw(&client, edit).await?,
+        Action::Unrestrict { name, .. } => {
+            client.unrestrict(*name).await?;
+            report(&client, name).await?;
+        }
+        Action::Revoke { target, .. } => {
+            let revocation = target.revocation()?;
+            client.revoke(revocation).await?;
+            println!("revoked {revocation}");
+            note_unseen(&client, revocation).await;
+        }
+        Action::Reinstate { target, .. } => {
+            let revocation = target.revocation()?;
+            let was_revoked = client.policy().await?.revocations().any(|it| *it == revocation);
+            client.reinstate(revocation).await?;
+            println!("{revocation} is not revoked");
+            if !was_revoked {
+                eprintln!("note: it was not revoked before, either; `access list` shows the revocations");
+            }
+        }
+        Action::List { json, .. } => list(&client.policy().await?, *json)?,
+        Action::Issue { .. } | Action::Show { .. } => {}
+    }
+    client.close();
+    Ok(())
+}
+
+async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
+    let (Sender { principal, certificate, .. }, client) =
+        (access.cluster()?.credentials.sender(), access.client()?);
+    let grants = client.own_grants().await?;
+    client.close();
+    if is_json {
+        return print_json(
+            &json!({ "name": principal.to_string(), "certificate": certificate, "grants": grants }),
+        );
+    }
+    println!("{principal}: {}", listed(grants.as_deref()));
+    Ok(())
+}
+
+/// Removes grants. It fails for one that the client does not have, because a misspelt grant would leave the real one in place.
+async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), Failure> {
+    let policy = client.policy().await?;
+    let own = |name: Principal| policy.clients().find(|(other, _)| **other == name).map(|(_, grants)| grants);
+    if let Some(held) =
+        own(*name).or_else(|| own(Caller::Client.into())).filter(|_| name.role() == Caller::Client)
+        && let Some(missing) =
+            grants.arguments().find(|argument| !argument.iter().any(|it| held.contains(it)))
+    {
+        let (missing, held) = (listed(Some(missing)), listed(Some(held)));
+        return Err(Failure(format!("{name} has no grant {missing}, so nothing was changed; it has {held}")));
+    }
+    client.withdraw(*name, grants.all()).await?;
+    let policy = report(client, name).await?;
+    let is_covered = |grant: &Grant| {
+        let left = policy.grants_of(name).map(|left| Permissions::new(name, left));
+        left.is_none_or(|left| left.require_name(grant.access, grant.resource, &grant.prefix).is_ok())
+    };
+    for grant in grants.all().into_iter().filter(is_covered) {
+        eprintln!(
+            "note: another grant still lets {name} {} {} {:?}",
+            grant.access, grant.resource, grant.prefix
+        );
+    }
+    Ok(())
+}
+
+/// Prints the access that a client has now, and returns the policy.
+async fn report(client: &Client, name: &Principal) -> Result<Policy, Failure> {
+    let policy = client.policy().await?;
+    println!("{name}: {}", listed(policy.grants_of(name)));
+    if let Err(denial) = policy.check_revocations(&Sender::new(*name, None)) {
+        eprintln!("note: {denial}");
+    }
+    note_unseen(client, Revocation::Name(*name)).await;
+    Ok(policy)
+}
+
+/// Warns of a name or an ID that may be a mistake, which would leave the intended caller with its access.
+async fn note_unseen(client: &Client, subject: Revocation) {
+    let is_role =
+        [Caller::Client, Caller::Operator].iter().any(|role| subject == Revocation::Name((*role).into()));
+    if is_role || client.has_seen(subject).await == Ok(true) {
+        return;
+    }
+    let advice = match subject {
+        Revocation::Certificate(_) => {
+            "check that this is the ID that `access issue` printed, and not a serial number"
+        }
+        Revocation::Name(_) | _ => "check its spelling",
+    };
+    eprintln!("note: the running nodes have never seen {subject} since they started; {advice}");
+}
+
+fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
+    if is_json {
+        let clients: BTreeMap<_, _> =
+            policy.clients().map(|(name, grants)| (name.to_string(), grants)).collect();
+        let (mut names, mut certificates) = (Vec::new(), Vec::new());
+        for revocation in policy.revocations() {
+            if let Revocation::Certificate(id) = revocation {
+                certificates.push(id);
+            } else {
+                names.push(revocation.to_string());
+            }
+        }
+        return print_json(
+            &json!({ "clients": clients, "revoked_names": names, "revoked_certificates": certificates }),
+        );
+    }
+    for (name, grants) in policy.clients() {
+        println!("{name}: {}", listed(Some(grants)));
+    }
+    let others = policy.grants_of(&Caller::Client.into());
+    println!("all other clients: {}", listed(others));
+    for revocation in policy.revocations() {
+        println!("revoked: {revocation}");
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Decides which denials `consume --follow` waits through, and reports each kind of failure once.
+
+use rivven_cluster::access::{Access, DenialKind, Permissions, Resource};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::Client;
+
+use super::ConsumeOptions;
+
+#[derive(Clone, Copy)]
+pub(super) struct Retries {
+    follows: bool,
+    /// Whether the command has had its grants. One that never had them is a mistake, and fails.
+    was_permitted: bool,
+    /// The failure that was reported last: an outage, or a denial.
+    reported: Option<Option<DenialKind>>,
+}
+
+impl Retries {
+    pub(super) async fn begin(options: &ConsumeOptions, client: &Client) -> Retries {
+        let was_permitted = options.follow && is_permitted(options, client).await;
+        Retries { follows: options.follow, was_permitted, reported: None }
+    }
+
+    pub(super) fn succeeded(&mut self) {
+        self.was_permitted = true;
+        self.reported = None;
+    }
+
+    /// Returns whether the command waits until this denial ends.
+    pub(super) fn outlasts(&self, denial: DenialKind) -> bool {
+        self.follows && (self.was_permitted || denial != DenialKind::Permission)
+    }
+
+    /// Records a failure, and returns whether it differs from the last one.
+    pub(super) fn is_new(&mut self, denial: Option<DenialKind>) -> bool {
+        self.reported.replace(denial) != Some(denial)
+    }
+}
+
+async fn is_permitted(options: &ConsumeOptions, client: &Client) -> bool {
+    let Ok(grants) = client.own_grants().await else { return false };
+    let (Some(grants), caller) = (grants, Caller::Client.into()) else { return true };
+    let has = |access, resource, name| {
+        Permissions::new(&caller, &grants).require_name(access, resource, name).is_ok()
+    };
+    has(Access::Read, Resource::Topic, &options.topic)
+        && options.group.iter().all(|group| has(Access::Write, Resource::Group, group))
+}

@@ -1,0 +1,131 @@
+//! `session`: lists and ends the sessions of clients.
+
+use rivven_cluster::access::Principal;
+use rivven_cluster::client::{SessionPlace, SessionStatus};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::quic::Client;
+use rivven_cluster::session::{Release, SessionSelector};
+use serde_json::{Value, json};
+
+use crate::access::Access;
+use crate::output::{Failure, print_json};
+
+/// List and end sessions, with their locks and ephemeral keys.
+///
+/// These commands need an operator certificate.
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(clap::Subcommand)]
+enum Action {
+    /// List sessions, each with its owner, its locks and its keys.
+    List {
+        #[command(flatten)]
+        access: Access,
+        /// Only the sessions of a name, such as `shop.client`, or the one with an ID.
+        #[arg(value_name = "NAME|ID", value_parser = selector)]
+        selector: Option<SessionSelector>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// End sessions. Their renewals fail at once, and their locks pass on when the rest of their TTL is over.
+    ///
+    /// The client can open new sessions, unless you revoke it first.
+    End {
+        #[command(flatten)]
+        access: Access,
+        /// All sessions of a name, such as `shop.client`, or the one with an ID.
+        #[arg(value_name = "NAME|ID", value_parser = selector)]
+        selector: SessionSelector,
+        /// Release the locks and keys at once. A holder that still runs can then work beside the next one.
+        #[arg(long = "unsafe")]
+        is_unsafe: bool,
+    },
+}
+
+fn selector(text: &str) -> Result<SessionSelector, String> {
+    if let Ok(id) = text.parse() {
+        return Ok(SessionSelector::Id(LogIndex::new(id)));
+    }
+    text.parse().map(SessionSelector::Of).map_err(|error| format!("{error}; or the ID of a session"))
+}
+
+pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
+    let (Action::List { access, .. } | Action::End { access, .. }) = action;
+    let client = access.as_operator().client()?;
+    match action {
+        Action::List { selector, json, .. } => {
+            let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;
+            if *json {
+                print_json(&Vec::from_iter(sessions.iter().map(in_json)))?;
+            } else {
+                println!("{:>10}  {:<24} {:>8} {:>8}  state", "session", "owner", "ttl (s)", "left (s)");
+                sessions.iter().for_each(print);
+            }
+        }
+        Action::End { selector, is_unsafe, .. } => end(&client, *selector, *is_unsafe).await?,
+    }
+    client.close();
+    Ok(())
+}
+
+async fn end(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Result<(), Failure> {
+    let release = if is_unsafe { Release::UnsafeImmediate } else { Release::AtExpiry };
+    let ended = match &client.end_sessions(selector, release).await?[..] {
+        [] => return Err(Failure("no open session has this name or ID: see `session list`".to_owned())),
+        [id] => format!("session {id}"),
+        all => format!("{} sessions", all.len()),
+    };
+    if is_unsafe {
+        println!("ended {ended}; the locks and keys are released");
+    } else {
+        println!(
+            "ended {ended}; the locks and keys are released when the TTL is over, which `session list` shows"
+        );
+    }
+    Ok(())
+}
+
+fn print(session: &SessionStatus) {
+    let owner = session.owner.map_or_else(|| "(unknown)".to_owned(), |owner| owner.to_string());
+    let (ttl, left) = (session.lifetime.as_secs(), session.remaining.as_secs());
+    let state = if session.is_ended { "ended" } else { "open" };
+    println!("{:>10}  {owner:<24} {ttl:>8} {left:>8}  {state}", session.id.value());
+    if let Some(description) = &session.description {
+        println!("{:12}{}", "", String::from_utf8_lossy(description).escape_debug());
+    }
+    for place in &session.places {
+        println!(
+            "{:12}{} {:?}{}",
+            "",
+            kind(place),
+            place.name,
+            if place.is_waiting { " (waiting)" } else { "" }
+        );
+    }
+    for key in &session.keys {
+        println!("{:12}key {:?}", "", String::from_utf8_lossy(key));
+    }
+}
+
+fn in_json(session: &SessionStatus) -> Value {
+    let place = |place: &SessionPlace| json!({ "kind": kind(place), "name": place.name, "waiting": place.is_waiting });
+    json!({
+        "id": session.id.value(),
+        "owner": session.owner.as_ref().map(Principal::to_string),
+        "ttl_ms": session.lifetime.as_millis(),
+        "remaining_ms": session.remaining.as_millis(),
+        "ended": session.is_ended,
+        "description": session.description.as_deref().map(String::from_utf8_lossy),
+        "locks": Vec::from_iter(session.places.iter().map(place)),
+        "keys": Vec::from_iter(session.keys.iter().map(|key| String::from_utf8_lossy(key))),
+    })
+}
+
+fn kind(place: &SessionPlace) -> String {
+    format!("{:?}", place.queue).to_lowercase()
+}

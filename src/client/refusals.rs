@@ -1,0 +1,68 @@
+//! Decides whether the nodes that refuse a client's certificate speak for the cluster.
+//!
+//! A single node may have another CA or a wrong clock, or may have missed a reinstatement. A client that believed it would
+//! give up its locks. So a request is denied only if most nodes refuse it, or if all that answer know of a revocation.
+
+use std::collections::BTreeMap;
+
+use super::outcome::ClientError;
+use crate::application::access::DenialKind;
+use crate::base::id::PeerName;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Verdict {
+    Accepts,
+    Refuses,
+    Unreached,
+}
+
+/// What the nodes have said about the certificate during one request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Refusals {
+    verdicts: BTreeMap<PeerName, Verdict>,
+    last: Option<ClientError>,
+    /// Number of refused attempts.
+    attempts: usize,
+    /// Number of addresses that the client knows.
+    nodes: usize,
+}
+
+impl Refusals {
+    pub(super) fn refused(&mut self, address: &PeerName, error: ClientError, nodes: usize) {
+        self.verdicts.insert(address.clone(), Verdict::Refuses);
+        self.last = Some(error);
+        self.attempts += 1;
+        self.nodes = nodes;
+    }
+
+    /// Records that a node has rejected the request for another reason.
+    pub(super) fn accepted(&mut self, address: &PeerName) {
+        self.verdicts.insert(address.clone(), Verdict::Accepts);
+    }
+
+    pub(super) fn unreached(&mut self, address: &PeerName) {
+        self.verdicts.entry(address.clone()).or_insert(Verdict::Unreached);
+    }
+
+    /// Returns the error of the request if it ends now, and is denied.
+    pub(super) fn denial(&self) -> Option<&ClientError> {
+        let is_undisputed = |error: &ClientError| {
+            error.denial() == Some(DenialKind::Revoked) && self.count(Verdict::Accepts) == 0
+        };
+        self.last.as_ref().filter(|error| self.is_majority() || is_undisputed(error))
+    }
+
+    /// Returns whether the request is denied, and each node has had its turn.
+    pub(super) fn are_final(&self) -> bool {
+        self.denial().is_some()
+            && (self.attempts >= self.nodes || (self.is_majority() && self.verdicts.len() >= self.nodes))
+    }
+
+    fn is_majority(&self) -> bool {
+        self.count(Verdict::Refuses) * 2 > self.nodes
+    }
+
+    fn count(&self, verdict: Verdict) -> usize {
+        self.verdicts.values().filter(|it| **it == verdict).count()
+    }
+}

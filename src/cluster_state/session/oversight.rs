@@ -1,0 +1,112 @@
+//! How operators list and end sessions.
+//!
+//! The client of an ended session may be cut off, and rely on its lease until that expires. So the session stays in the
+//! table, with its keys, for the rest of its lifetime. It accepts no entry meanwhile, and counts against no limit.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterTime, ControlEntry, Sessions};
+use crate::application::access::Principal;
+use crate::base::id::LogIndex;
+use crate::base::knobs::Knob;
+
+/// Maximum number of sessions that one request looks at or ends.
+pub(crate) const SESSIONS_PER_PAGE: usize = 1024;
+
+/// The sessions that an operator lists or ends.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum SessionSelector {
+    /// All sessions.
+    All,
+    /// Those of the caller with this name.
+    Of(Principal),
+    /// The one with this ID.
+    Id(LogIndex),
+}
+
+/// When the locks and keys of a session that an operator has ended are released.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum Release {
+    /// When the rest of its lifetime (TTL) is over. Its client has stopped relying on it by then.
+    AtExpiry,
+    /// At once. A holder that still runs can then work beside the next one.
+    UnsafeImmediate,
+}
+
+/// The log entry with which an operator ends sessions. It is idempotent.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Termination {
+    /// IDs of the sessions.
+    pub sessions: Vec<LogIndex>,
+    /// When they leave the table.
+    pub release: Release,
+}
+
+impl Termination {
+    /// Decodes a log entry of this kind.
+    #[must_use]
+    pub fn in_entry(entry: &[u8]) -> Option<Termination> {
+        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
+        Some(termination)
+    }
+}
+
+/// A part of the session table.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct SessionPage {
+    pub(crate) rows: Vec<SessionRow>,
+    /// ID with which the next page begins.
+    pub(crate) next: Option<LogIndex>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct SessionRow {
+    pub(crate) id: LogIndex,
+    pub(crate) owner: Option<Principal>,
+    pub(crate) lifetime: Duration,
+    pub(crate) remaining: Duration,
+    pub(crate) is_ended: bool,
+}
+
+impl Sessions {
+    /// Returns the selected sessions among the next ones from an ID on.
+    pub(crate) fn page(&self, selector: SessionSelector, from: LogIndex, now: ClusterTime) -> SessionPage {
+        let (from, last) = match selector {
+            SessionSelector::Id(id) => (id, id),
+            SessionSelector::All | SessionSelector::Of(_) => (from, LogIndex::new(u64::MAX)),
+        };
+        let mut sessions = self.open.iter_from(from).take_while(|(id, _)| **id <= last);
+        let rows =
+            sessions.by_ref().take(Knob::ScanKeys.or(SESSIONS_PER_PAGE)).map(|(id, session)| SessionRow {
+                id: *id,
+                owner: self.owners.user_of(*id).copied(),
+                lifetime: Duration::from_millis(session.lifetime),
+                remaining: session.ends.elapsed().saturating_sub(now.elapsed()),
+                is_ended: self.owners.is_ended(*id),
+            });
+        let rows = rows.filter(|row| match selector {
+            SessionSelector::Of(owner) => row.owner == Some(owner),
+            SessionSelector::All | SessionSelector::Id(_) => true,
+        });
+        SessionPage { rows: rows.collect(), next: sessions.next().map(|(id, _)| *id) }
+    }
+
+    /// Ends sessions. They expire like all others, so the state machine learns of them in the entries that follow.
+    pub(super) fn terminate(&mut self, termination: &Termination) {
+        for id in &termination.sessions {
+            let Some(session) = self.open.get_mut(id).map(Arc::make_mut) else { continue };
+            self.owners.end(*id);
+            if termination.release == Release::UnsafeImmediate {
+                self.by_end.remove(&(session.ends, *id));
+                session.ends = session.ends.min(self.time);
+                self.by_end.insert((session.ends, *id), ());
+            }
+        }
+    }
+}

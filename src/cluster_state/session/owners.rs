@@ -1,0 +1,158 @@
+//! Who may use each session, and how many sessions each caller has.
+//!
+//! # Sessions without an owner
+//!
+//! The log does not name the caller that has opened a session below feature level 5. Its lease must survive the first
+//! restriction of that caller, but another restricted client must not be able to break it. So from level
+//! [`ACCESS_CHANGES`] on:
+//!
+//! * An unrestricted caller that uses the session becomes its owner.
+//! * Any restricted client can extend it, and none can end it.
+//! * The first restricted client that sends a command *claims* it. No other one can send commands, or read their answers.
+
+use serde::{Deserialize, Serialize};
+
+use super::stamp::Stamp;
+use crate::application::access::{ACCESS_CHANGES, Principal};
+use crate::base::id::LogIndex;
+use crate::base::shared_map::SharedMap;
+
+/// The size of the session table, divided by that of the part which restricted clients leave free.
+const RESERVE_DIVISOR: usize = 16;
+
+/// What an entry may do with a session.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Use {
+    Nothing,
+    /// It extends the lifetime.
+    Extension,
+    /// It is the first command of a claimant, which must not get the answers of others.
+    Claim,
+    Full,
+}
+
+/// The owners of the sessions.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Owners {
+    /// The owner of each session, as far as the log has recorded it.
+    names: SharedMap<LogIndex, Principal>,
+    exceptions: Exceptions,
+    /// Number of the sessions of each owner, without those that an operator has ended.
+    counts: SharedMap<Principal, usize>,
+}
+
+/// The sessions that are not simply their owner's. There are none below feature level [`ACCESS_CHANGES`].
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Exceptions {
+    /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
+    ended: SharedMap<LogIndex, ()>,
+    claims: SharedMap<LogIndex, Principal>,
+}
+
+impl Exceptions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ended.is_empty() && self.claims.is_empty()
+    }
+}
+
+impl Owners {
+    /// Restores the owners from the [parts](Self::stored) in a snapshot.
+    pub(crate) fn restore(names: SharedMap<LogIndex, Principal>, exceptions: Exceptions) -> Owners {
+        let mut counts = SharedMap::default();
+        for (_, owner) in names.iter().filter(|(session, _)| exceptions.ended.get(session).is_none()) {
+            counts.change_or_insert(*owner, |count| *count += 1, || 1);
+        }
+        Owners { names, exceptions, counts }
+    }
+
+    pub(crate) fn stored(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
+        (&self.names, &self.exceptions)
+    }
+
+    pub(super) fn owner_of(&self, session: LogIndex) -> Option<&Principal> {
+        self.names.get(&session)
+    }
+
+    /// Returns the owner of a session, or else its claimant.
+    pub(super) fn user_of(&self, session: LogIndex) -> Option<&Principal> {
+        self.owner_of(session).or_else(|| self.exceptions.claims.get(&session))
+    }
+
+    pub(crate) fn count(&self, owner: &Principal) -> usize {
+        self.counts.get(owner).copied().unwrap_or_default()
+    }
+
+    pub(super) fn is_ended(&self, session: LogIndex) -> bool {
+        self.exceptions.ended.get(&session).is_some()
+    }
+
+    pub(super) fn ended_count(&self) -> usize {
+        self.exceptions.ended.len()
+    }
+
+    /// Returns whether a restricted client has its quota: as many sessions as it leaves to other restricted clients.
+    pub(super) fn is_at_quota(&self, client: &Principal, free: usize, capacity: usize) -> bool {
+        self.count(client) >= free.saturating_sub(capacity / RESERVE_DIVISOR)
+    }
+
+    /// Decides what an entry may do with an open session, and records a new owner or claimant.
+    pub(super) fn admit(
+        &mut self,
+        session: LogIndex,
+        stamp: Option<&Stamp>,
+        has_command: bool,
+        level: u16,
+    ) -> Use {
+        if self.is_ended(session) {
+            return Use::Nothing;
+        }
+        let Some(stamp) = stamp else { return Use::Full };
+        let owner = self.owner_of(session);
+        if owner.is_some() || level < ACCESS_CHANGES {
+            return if stamp.may_use(owner) { Use::Full } else { Use::Nothing };
+        }
+        if !stamp.is_restricted {
+            self.insert(session, stamp.caller);
+            return Use::Full;
+        }
+        match self.exceptions.claims.get(&session) {
+            _ if !has_command => Use::Extension,
+            Some(claimant) if *claimant == stamp.caller => Use::Full,
+            Some(_) => Use::Nothing,
+            None => {
+                self.exceptions.claims.insert(session, stamp.caller);
+                Use::Claim
+            }
+        }
+    }
+
+    /// Gives a session its owner.
+    pub(super) fn insert(&mut self, session: LogIndex, owner: Principal) {
+        self.names.insert(session, owner);
+        self.counts.change_or_insert(owner, |count| *count += 1, || 1);
+    }
+
+    /// Records that an operator has ended a session.
+    pub(super) fn end(&mut self, session: LogIndex) {
+        if self.exceptions.ended.insert(session, ()).is_none() {
+            self.uncount(session);
+        }
+    }
+
+    /// Forgets a session that has left the table.
+    pub(super) fn remove(&mut self, session: LogIndex) {
+        if self.exceptions.ended.remove(&session).is_none() {
+            self.uncount(session);
+        }
+        self.exceptions.claims.remove(&session);
+        self.names.remove(&session);
+    }
+
+    fn uncount(&mut self, session: LogIndex) {
+        let Some(owner) = self.names.get(&session) else { return };
+        match self.counts.get_mut(owner) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => _ = self.counts.remove(owner),
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Reads sizes and durations as people type them, for the command line and the YAML file.
+
+use core::fmt;
+use core::time::Duration;
+
+use serde::de::{Error, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_saphyr::Spanned;
+
+const SECOND: u64 = 1000;
+const DAY: u64 = 86_400 * SECOND;
+
+/// The reason why a text is no size or duration. It does not quote the text, which may be a key that was pasted by mistake.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum QuantityError {
+    /// The text is no size.
+    #[error("expected a whole number of bytes, or a size such as `500MB` or `1.5GiB`")]
+    Size,
+    /// The text is no duration.
+    #[error(
+        "expected a whole number, or a time such as `30s`, `1h30m` or `90d`; the units are ms, s, m (minutes), h, d, w and y"
+    )]
+    Duration,
+    /// The duration is finer than its setting, which counts in this unit.
+    #[error("the time must be a whole number of {0}")]
+    Fraction(&'static str),
+    /// The value does not fit into 64 bits.
+    #[error("the value is too large: use a smaller one")]
+    Overflow,
+}
+
+/// Parses a size. `MB` is a power of 1,000; `MiB`, `Mi` and `M` are powers of 1,024. A fraction of a byte is dropped.
+///
+/// # Errors
+///
+/// Fails if the text is no size, or if the size overflows.
+pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
+    let Some((term, "")) = Term::split(text.trim()) else { return Err(QuantityError::Size) };
+    let unit = term.unit.to_ascii_lowercase();
+    let mut prefixes = ["k", "m", "g", "t", "p"].into_iter().zip(1..);
+    let factor = match prefixes.find_map(|(prefix, power)| Some((unit.strip_prefix(prefix)?, power))) {
+        Some(("b", power)) => 1000_u64.pow(power),
+        Some(("" | "i" | "ib", power)) => 1024_u64.pow(power),
+        None if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") && term.fraction.is_empty() => 1,
+        Some(_) | None => return Err(QuantityError::Size),
+    };
+    term.times(factor).map(|(bytes, _)| bytes)
+}
+
+/// Parses a duration. A number without a unit means seconds, and a year has 365 days.
+///
+/// # Errors
+///
+/// Fails if the text is no duration, or if its milliseconds overflow.
+pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
+    parse_millis(text, SECOND).map(Duration::from_millis)
+}
+
+/// Parses a sum of terms. A number without a unit must stand alone, and counts `default` milliseconds.
+fn parse_millis(text: &str, default: u64) -> Result<u64, QuantityError> {
+    let (mut rest, mut sum) = (text.trim(), None::<u64>);
+    while !rest.is_empty() {
+        let (term, after) = Term::split(rest).ok_or(QuantityError::Duration)?;
+        let factor = match term.unit.to_ascii_lowercase().as_str() {
+            "" if sum.is_none() && after.is_empty() => default,
+            "ms" | "msec" | "millisecond" | "milliseconds" => 1,
+            "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
+            // Many programs read `M` as months.
+            "m" | "min" | "mins" | "minute" | "minutes" if term.unit != "M" => 60 * SECOND,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND,
+            "d" | "day" | "days" => DAY,
+            "w" | "wk" | "week" | "weeks" => 7 * DAY,
+            "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY,
+            _ => return Err(QuantityError::Duration),
+        };
+        let (millis, true) = term.times(factor)? else { return Err(QuantityError::Fraction("milliseconds")) };
+        sum = Some(sum.unwrap_or_default().checked_add(millis).ok_or(QuantityError::Overflow)?);
+        rest = after;
+    }
+    sum.ok_or(QuantityError::Duration)
+}
+
+/// A decimal number with its unit.
+struct Term<'a> {
+    whole: &'a str,
+    fraction: &'a str,
+    unit: &'a str,
+}
+
+impl<'a> Term<'a> {
+    /// Splits a text into its first term and the rest.
+    fn split(text: &'a str) -> Option<(Term<'a>, &'a str)> {
+        let take = |text: &'a str, is_part: fn(char) -> bool| {
+            text.split_at(text.find(|it| !is_part(it)).unwrap_or(text.len()))
+        };
+        let (whole, rest) =
+            take(text.strip_prefix('+').unwrap_or(text), |it| it.is_ascii_digit() || it == '_');
+        let (fraction, rest) = take(rest.strip_prefix('.').unwrap_or(rest), |it| it.is_ascii_digit());
+        let (unit, rest) = take(rest.trim_start(), char::is_alphabetic);
+        whole
+            .starts_with(|it: char| it.is_ascii_digit())
+            .then_some((Term { whole, fraction, unit }, rest.trim_start()))
+    }
+
+    /// Multiplies the number, and rounds down. Also returns whether the product is exact.
+    fn times(&self, factor: u64) -> Result<(u64, bool), QuantityError> {
+        let multiply = || {
+            let digits: u128 = (self.whole.replace('_', "") + self.fraction).parse().ok()?;
+            let scale = 10_u128.checked_pow(self.fraction.len().try_into().ok()?)?;
+            let product = digits.checked_mul(factor.into())?;
+            Some(((product / scale).try_into().ok()?, product % scale == 0))
+        };
+        multiply().ok_or(QuantityError::Overflow)
+    }
+}
+
+/// Reads the value of a key that is a size.
+pub(super) fn bytes<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(value, parse_size)
+}
+
+/// Reads the value of a key that ends with `_ms`.
+pub(super) fn millis<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(value, |text| parse_millis(text, 1))
+}
+
+/// Reads the value of a key that ends with `_s`.
+pub(super) fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(value, |text| match parse_millis(text, SECOND)? {
+        millis if millis % SECOND == 0 => Ok(millis / SECOND),
+        _ => Err(QuantityError::Fraction("seconds")),
+    })
+}
+
+fn read<'de, D: Deserializer<'de>>(
+    value: D,
+    parse: fn(&str) -> Result<u64, QuantityError>,
+) -> Result<Option<Spanned<u64>>, D::Error> {
+    let Some(given) = Option::<Spanned<Scalar>>::deserialize(value)? else { return Ok(None) };
+    let number = match given.value {
+        Scalar::Number(number) => number,
+        Scalar::Text(text) => parse(&text).map_err(D::Error::custom)?,
+    };
+    Ok(Some(Spanned::new(number, given.referenced, given.defined)))
+}
+
+enum Scalar {
+    Number(u64),
+    Text(String),
+}
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Scalar, D::Error> {
+        value.deserialize_any(ScalarVisitor)
+    }
+}
+
+struct ScalarVisitor;
+
+impl Visitor<'_> for ScalarVisitor {
+    type Value = Scalar;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a whole number, 0 or more, or a number with a unit")
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Scalar, E> {
+        Ok(Scalar::Number(number))
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Scalar, E> {
+        u64::try_from(number)
+            .map(Scalar::Number)
+            .map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<Scalar, E> {
+        Ok(Scalar::Text(number.to_string()))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Scalar, E> {
+        Ok(Scalar::Text(text.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_units_fractions_and_sums() {
+        let seconds = |text| parse_duration(text).map(|time| time.as_secs());
+        for text in ["5400", " 90m\r", "1.5h", "1h30m", "1 Hour 30 min", "5_400_000ms"] {
+            assert_eq!(seconds(text), Ok(5400), "{text}");
+        }
+        assert_eq!(
+            ["1y", "2w", "90D", "90days"].map(seconds),
+            [365, 14, 90, 90].map(|days| Ok(days * 86_400))
+        );
+        for text in ["", "h", "-1", "1h30", "1 000", "1,5h", "6M", "6 months", "1e3"] {
+            assert_eq!(seconds(text), Err(QuantityError::Duration), "{text}");
+        }
+        for text in
+            ["99999999999999999d", "500000000y500000000y", "999999999999999999999999999999999999999999"]
+        {
+            assert_eq!(seconds(text), Err(QuantityError::Overflow), "{text}");
+        }
+        assert_eq!(seconds("0.5ms"), Err(QuantityError::Fraction("milliseconds")));
+    }
+
+    #[test]
+    fn sizes_have_decimal_and_binary_units() {
+        assert_eq!(
+            ["7", "2kB", "2 KiB", "1.5G", "1_000 bytes"].map(parse_size),
+            [7, 2000, 2048, 3 << 29, 1000].map(Ok)
+        );
+        assert_eq!(["1,5G", "GB", "1X", "1.000", "1G 1M"].map(parse_size), [Err(QuantityError::Size); 5]);
+        assert_eq!(parse_size("99999999999T"), Err(QuantityError::Overflow));
+    }
+}

@@ -1,0 +1,80 @@
+//! The names and certificates that have sent requests to this process, so that an operator learns of a misspelt one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::application::access::{CertificateId, Principal, Revocation, Sender};
+use crate::base::shared_map::SharedMap;
+
+/// Number of the latest names, and of the latest certificates, that are certainly remembered.
+const REMEMBERED: usize = 4096;
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Seen {
+    last: Option<Sender>,
+    names: Recent<Principal>,
+    certificates: Recent<CertificateId>,
+}
+
+impl Seen {
+    pub(in crate::node) fn note(&mut self, sender: &Sender) {
+        if self.last.as_ref() == Some(sender) {
+            return;
+        }
+        self.last = Some(*sender);
+        self.names.insert(sender.principal);
+        if let Some(certificate) = sender.certificate {
+            self.certificates.insert(certificate);
+        }
+    }
+
+    pub(in crate::node) fn contains(&self, subject: &Revocation) -> bool {
+        match subject {
+            Revocation::Name(name) => self.names.contains(name),
+            Revocation::Certificate(certificate) => self.certificates.contains(certificate),
+        }
+    }
+}
+
+/// A set that forgets its older half when it is full.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Recent<T: Clone + Ord> {
+    newer: SharedMap<T, ()>,
+    older: SharedMap<T, ()>,
+}
+
+impl<T: Clone + Ord> Default for Recent<T> {
+    fn default() -> Recent<T> {
+        Recent { newer: SharedMap::default(), older: SharedMap::default() }
+    }
+}
+
+impl<T: Clone + Ord> Recent<T> {
+    fn insert(&mut self, item: T) {
+        if self.newer.get(&item).is_some() {
+            return;
+        }
+        if self.newer.len() >= REMEMBERED {
+            self.older = core::mem::take(&mut self.newer);
+        }
+        self.newer.insert(item, ());
+    }
+
+    fn contains(&self, item: &T) -> bool {
+        self.newer.get(item).or_else(|| self.older.get(item)).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_items_that_were_unused_for_long_are_forgotten() {
+        let mut recent = Recent::default();
+        for item in 1..=3 * REMEMBERED {
+            recent.insert(item);
+            recent.insert(0);
+        }
+        assert_eq!([0, 1, 2 * REMEMBERED + 2].map(|item| recent.contains(&item)), [true, false, true]);
+    }
+}

@@ -1,0 +1,193 @@
+//! The connection of a client to one address: its streams, and when it is dialled again.
+//!
+//! A node processes a limited number of requests per stream at a time, so long polls use separate streams and never delay a
+//! write. Exchanges of records have a stream for each direction, with a low priority.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::time::{Instant, sleep};
+
+use super::expectations::Expectations;
+use super::request_stream::RequestStream;
+use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::client::Failure;
+use crate::node::protocol::request::Direction;
+use crate::node::{Caller, Request};
+use crate::quic::connection::dial::DialError;
+use crate::quic::connection::endpoint::Endpoint;
+use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify, rotation};
+
+/// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
+/// streams in all.
+const LONG_POLL_STREAMS_MAX: usize = 3;
+/// Time between two dials of a node that refuses the client's certificate.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The kinds of requests that have streams of their own.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Traffic {
+    Requests,
+    LongPolls,
+    Exchanges(Direction),
+}
+
+impl Traffic {
+    pub(super) fn of(request: &Request) -> Traffic {
+        match (request.direction(), matches!(request, Request::Ask { .. })) {
+            (Some(direction), false) => Traffic::Exchanges(direction),
+            (Some(Direction::Read), true) => Traffic::LongPolls,
+            _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
+            _ => Traffic::Requests,
+        }
+    }
+}
+
+/// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
+pub(super) type Slot = AsyncMutex<NodeConnection>;
+
+#[derive(Default)]
+pub(super) struct NodeConnection {
+    /// The node that has answered at this address.
+    pub(super) node: Option<NodeId>,
+    pub(super) request_stream: Option<RequestStream>,
+    /// Other streams of the connection, for long polls.
+    news: Vec<RequestStream>,
+    pub(super) exchanges: BTreeMap<Direction, RequestStream>,
+    last_dial: Option<LastDial>,
+}
+
+struct LastDial {
+    ended: Instant,
+    /// Generation of the client's certificate.
+    generation: u64,
+    error: Option<DialError>,
+}
+
+impl NodeConnection {
+    /// Returns when and why the last dial has failed, if it used this generation of the certificate.
+    pub(super) fn failure(&self, generation: u64) -> Option<(Instant, DialError)> {
+        let last = self.last_dial.as_ref().filter(|last| last.generation == generation)?;
+        Some((last.ended, last.error.clone().or_else(|| self.request_stream.as_ref()?.refusal())?))
+    }
+
+    /// Returns the earliest time of the next dial and the reason, if the node has refused this generation before a time.
+    pub(super) fn refusal(&self, generation: u64, before: Instant) -> Option<(Instant, DialError)> {
+        let (at, error) = self.failure(generation).filter(|(at, error)| error.is_refused && *at <= before)?;
+        Some((at + REFUSED_PAUSE, error))
+    }
+
+    /// Returns a stream of the connection of `first` for this traffic.
+    pub(super) async fn stream_for(
+        &mut self,
+        traffic: Traffic,
+        first: RequestStream,
+    ) -> Result<RequestStream, Failure> {
+        match traffic {
+            Traffic::Requests => Ok(first),
+            Traffic::LongPolls => self.long_poll_stream(&first).await,
+            Traffic::Exchanges(direction) => match self.exchanges.get(&direction).filter(|it| it.is_open()) {
+                Some(open) => Ok(open.clone()),
+                None => {
+                    let opened = first.open_another(BULK_PRIORITY).await?;
+                    self.exchanges.insert(direction, opened.clone());
+                    Ok(opened)
+                }
+            },
+        }
+    }
+
+    /// Picks the least loaded stream for long polls, or opens another one.
+    async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
+        self.news.retain(RequestStream::is_open);
+        let free = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
+        if let Some(free) =
+            free.filter(|free| self.news.len() >= LONG_POLL_STREAMS_MAX || free.waiting() == 0)
+        {
+            return Ok(free.clone());
+        }
+        let next = first.open_another(0).await?;
+        self.news.push(next.clone());
+        Ok(next)
+    }
+}
+
+impl From<DialError> for Failure {
+    fn from(DialError { reason, is_refused }: DialError) -> Failure {
+        if is_refused { Failure::Refused(reason) } else { Failure::NotSent(reason) }
+    }
+}
+
+/// Opens the connections to one address.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) endpoint: Endpoint,
+    pub(super) address: PeerName,
+    pub(super) cluster: ClusterName,
+    pub(super) expectations: Expectations,
+}
+
+impl Dialer {
+    /// Dials, and records the result in the slot.
+    pub(super) async fn dial(
+        self,
+        slot: &mut OwnedMutexGuard<NodeConnection>,
+    ) -> Result<RequestStream, DialError> {
+        let generation = self.endpoint.generation.get();
+        let (node, stream) = self.connect().await.inspect_err(|error| {
+            slot.last_dial = Some(LastDial { ended: Instant::now(), generation, error: Some(error.clone()) });
+        })?;
+        self.install(slot, node, stream.clone());
+        Ok(stream)
+    }
+
+    /// Makes new requests use a connection. The previous one closes when its requests have been answered.
+    fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
+        let (connection, generation) = (stream.connection().clone(), stream.generation());
+        let weak = Arc::downgrade(OwnedMutexGuard::mutex(slot));
+        stream.spawn(async move {
+            rotation::outdated(&self.endpoint, generation, &connection).await;
+            self.replace(weak).await;
+        });
+        **slot = NodeConnection {
+            node: Some(node),
+            request_stream: Some(stream),
+            last_dial: Some(LastDial { ended: Instant::now(), generation, error: None }),
+            ..NodeConnection::default()
+        };
+    }
+
+    /// Opens the successor of a connection, which stays in use until then.
+    async fn replace(self, slot: Weak<Slot>) {
+        let (node, stream) = loop {
+            match self.connect().await {
+                Ok(connected) => break connected,
+                Err(_) => sleep(rotation::RETRY_PAUSE).await,
+            }
+        };
+        if let Some(slot) = slot.upgrade() {
+            self.install(&mut slot.lock_owned().await, node, stream);
+        }
+    }
+
+    async fn connect(&self) -> Result<(NodeId, RequestStream), DialError> {
+        let Dialer { endpoint, address, cluster, expectations } = self;
+        let generation = endpoint.generation.get();
+        let connection = expectations.dial(endpoint, address, cluster).await?;
+        let identity = identify(&connection, cluster).map_err(|hang_up| hang_up.to_string())?;
+        let Caller::Node(node) = identity.caller else {
+            let hang_up = CloseReason::NotANode(identity.to_string());
+            hang_up.close(&connection);
+            return Err(hang_up.to_string().into());
+        };
+        let trusted = endpoint
+            .trust
+            .admit(&connection)
+            .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
+        let stream = RequestStream::open(connection, trusted, generation).await?;
+        expectations.check(&stream).await?;
+        Ok((node, stream))
+    }
+}

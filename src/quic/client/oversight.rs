@@ -1,0 +1,187 @@
+//! Requests with which an operator lists and ends the sessions of other callers.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::Client;
+use super::access::AccessError;
+use crate::application::access::{ACCESS_CHANGES, Principal};
+use crate::application::kv::{Query, system};
+use crate::base::id::LogIndex;
+use crate::client::{ClientError, Queue, shares};
+use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector, Termination};
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+
+/// Pause before the leader is asked again whether sessions have left its table.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// A session and what it holds, returned by [`Client::sessions`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct SessionStatus {
+    /// ID of the session.
+    pub id: LogIndex,
+    /// The caller that it belongs to. One from before feature level 5 may have none.
+    pub owner: Option<Principal>,
+    /// Its lifetime (TTL).
+    pub lifetime: Duration,
+    /// Time until it expires, unless it is renewed.
+    pub remaining: Duration,
+    /// Whether an operator has ended it, so that it only waits for its expiry.
+    pub is_ended: bool,
+    /// The text from [`Lease::set_description`](crate::Lease::set_description).
+    pub description: Option<Bytes>,
+    /// Its entries in locks, elections, semaphores, barriers and services.
+    pub places: Vec<SessionPlace>,
+    /// Its other ephemeral keys, including those of a member of a consumer group.
+    pub keys: Vec<Bytes>,
+}
+
+/// The entry of a session in a lock or another queue.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct SessionPlace {
+    /// The kind of the queue.
+    pub queue: Queue,
+    /// Its name.
+    pub name: String,
+    /// Whether the entry waits behind the holder of a lock, or the leader of an election.
+    pub is_waiting: bool,
+}
+
+/// The keys of the holders of each lock or election that was read, by the prefix of its queue.
+type Holders = BTreeMap<String, Vec<Bytes>>;
+
+/// # The sessions of others
+///
+/// These methods need an operator certificate, and ignore the client's prefix. See [the guide](crate::guide::access#sessions).
+impl Client {
+    /// Lists sessions in the order of their IDs, with their locks and keys. It takes several reads, and is no snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NotUpgraded`] if a node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
+    pub async fn sessions(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
+        let mut sessions = self.read_session_table(selector).await?;
+        match self.must_have_map().await {
+            Ok(()) => self.bare().read_held(&mut sessions).await?,
+            Err(ClientError::NoMap) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(sessions)
+    }
+
+    /// Ends the selected sessions that are open now, and returns their IDs.
+    ///
+    /// From then on, the cluster refuses their renewals and commands, and they count against no limit. Their owner can open
+    /// new ones, unless you [revoke](Self::revoke) it first.
+    ///
+    /// # Errors
+    ///
+    /// Fails below feature level 6, or like [`Client::sessions`]. Some sessions may have been ended; it is safe to retry.
+    pub async fn end_sessions(
+        &self,
+        selector: SessionSelector,
+        release: Release,
+    ) -> Result<Vec<LogIndex>, AccessError> {
+        let client = self.begin_operation().await?;
+        let ids: Vec<LogIndex> =
+            client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
+        for some in ids.chunks(SESSIONS_PER_PAGE) {
+            let termination = Termination { sessions: some.to_vec(), release };
+            client.change_access(ACCESS_CHANGES, NodeRequest::EndSessions(termination)).await?;
+            if let (Release::UnsafeImmediate, Some(last)) = (release, some.last()) {
+                client.wait_for_release(*last).await?;
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Waits until a session that is due has left the table. Those that became due with it leave in the order of their IDs.
+    async fn wait_for_release(&self, session: LogIndex) -> Result<(), ClientError> {
+        let until = self.now() + self.patience();
+        while !self.read_session_table(SessionSelector::Id(session)).await?.is_empty() {
+            if self.now() >= until {
+                return Err(ClientError::Unknown(format!(
+                    "session {session} is ended, but still has its keys"
+                )));
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
+        let (mut sessions, mut next, mut last) = (Vec::new(), Some(LogIndex::default()), None);
+        while let Some(from) = next {
+            let (applied, answer) = self.ask_about_access(AccessQuery::Sessions(selector, from)).await?;
+            let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
+            // A client that keeps opening sessions must not keep this from ending.
+            let last = *last.get_or_insert(applied);
+            next = page.next.filter(|next| *next <= last);
+            sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
+                id: row.id,
+                owner: row.owner,
+                lifetime: row.lifetime,
+                remaining: row.remaining,
+                is_ended: row.is_ended,
+                description: None,
+                places: Vec::new(),
+                keys: Vec::new(),
+            }));
+        }
+        Ok(sessions)
+    }
+
+    /// Adds the ephemeral keys to sessions.
+    async fn read_held(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
+        let (mut from, mut holders) = ((LogIndex::default(), Bytes::new()), Holders::new());
+        while let (Some(first), Some(last)) = (sessions.first(), sessions.last()) {
+            let (first, key) = from.max((first.id, Bytes::new()));
+            let page: Vec<(LogIndex, Bytes)> =
+                self.ask_map(&Query::Held { sessions: first..=last.id, from: key }).await?;
+            let Some((id, key)) = page.last() else { break };
+            from = (*id, [key, &[0][..]].concat().into());
+            for (id, key) in page {
+                if let Ok(position) = sessions.binary_search_by_key(&id, |session| session.id) {
+                    self.add_key(&mut sessions[position], key, &mut holders).await?;
+                }
+            }
+            let done = sessions.partition_point(|session| session.id < from.0);
+            sessions = &mut sessions[done..];
+        }
+        Ok(())
+    }
+
+    async fn add_key(
+        &self,
+        session: &mut SessionStatus,
+        key: Bytes,
+        holders: &mut Holders,
+    ) -> Result<(), ClientError> {
+        if key == system::description(session.id) {
+            session.description = self.get(key).await?;
+        } else if let Some((queue, name)) = Queue::of_key(&key) {
+            let is_waiting = match holders.entry(queue.prefix(name)) {
+                _ if !matches!(queue, Queue::Lock | Queue::Election) => false,
+                Entry::Occupied(known) => !known.get().contains(&key),
+                Entry::Vacant(unknown) => !unknown.insert(self.holders(queue, name).await?).contains(&key),
+            };
+            session.places.push(SessionPlace { queue, name: name.to_owned(), is_waiting });
+        } else {
+            session.keys.push(key);
+        }
+        Ok(())
+    }
+
+    async fn holders(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
+        let entries = self.in_order(queue, name).await?;
+        let sharing =
+            entries.iter().take_while(|(key, entry)| queue == Queue::Lock && shares(key, entry)).count();
+        Ok(entries.into_iter().take(sharing.max(1)).map(|(key, _)| key).collect())
+    }
+}

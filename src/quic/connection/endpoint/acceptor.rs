@@ -1,0 +1,101 @@
+//! The configuration with which a node accepts one connection.
+//!
+//! TLS does not say whose certificate it has rejected. So each handshake gets a verifier of its own, which notes the holder
+//! of an expired one for the audit log.
+
+use core::time::Duration;
+use std::sync::{Arc, OnceLock};
+
+use quinn::crypto::rustls::QuicServerConfig;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+
+use crate::application::access::Sender;
+use crate::quic::tls::credentials::expiry;
+use crate::quic::tls::identity::holder_of;
+
+/// Receives the holder of a certificate that was valid until it expired. The peer has not proved that it has the key.
+pub(in crate::quic) type ExpiredPeer = Arc<OnceLock<Sender>>;
+
+/// The configuration of incoming connections, with its parts.
+#[derive(Clone)]
+pub(in crate::quic) struct Acceptor {
+    pub(super) quic: quinn::ServerConfig,
+    pub(super) tls: Arc<rustls::ServerConfig>,
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl Acceptor {
+    pub(super) fn config(&self) -> quinn::ServerConfig {
+        self.quic.clone()
+    }
+
+    /// Returns the configuration for one handshake of a node, which resumes no sessions.
+    pub(in crate::quic) fn for_handshake(mut self, expired: ExpiredPeer) -> Option<Arc<quinn::ServerConfig>> {
+        let (crypto, wall) = (Arc::clone(self.tls.crypto_provider()), Arc::clone(&self.tls.time_provider));
+        let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall)
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .ok()?
+            .with_client_cert_verifier(Arc::new(Witness { verifier: self.verifier, expired }))
+            .with_cert_resolver(Arc::clone(&self.tls.cert_resolver));
+        tls.alpn_protocols.clone_from(&self.tls.alpn_protocols);
+        tls.session_storage = Arc::clone(&self.tls.session_storage);
+        tls.send_tls13_tickets = 0;
+        self.quic.crypto = Arc::new(QuicServerConfig::try_from(tls).ok()?);
+        Some(Arc::new(self.quic))
+    }
+}
+
+/// Passes every verdict of a verifier on unchanged.
+#[derive(Debug)]
+struct Witness {
+    verifier: Arc<dyn ClientCertVerifier>,
+    expired: ExpiredPeer,
+}
+
+impl ClientCertVerifier for Witness {
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verify = |time| self.verifier.verify_client_cert(own, others, time);
+        verify(now).inspect_err(|_| {
+            if let Some(last) = expiry(own).filter(|last| *last < now.as_secs())
+                && verify(UnixTime::since_unix_epoch(Duration::from_secs(last))).is_ok()
+                && let Ok((_, sender)) = holder_of(own)
+            {
+                self.expired.get_or_init(|| sender);
+            }
+        })
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.verifier.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifier.supported_verify_schemes()
+    }
+}

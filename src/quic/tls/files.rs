@@ -1,0 +1,200 @@
+//! Writes the files of certificates and keys.
+//!
+//! A running service reads such a file again, often as another user or through a link. So a file that is replaced keeps its
+//! owner, its mode and its links. It is replaced by a rename where that can keep them, and overwritten in place otherwise.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+/// Maximum number of symbolic links that are followed, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// Who may read a file that did not exist before.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Visibility {
+    Owner,
+    Everyone,
+}
+
+/// Creates or replaces a file, and syncs it.
+pub(crate) fn write_file(path: &Path, content: &[u8], visibility: Visibility) -> io::Result<()> {
+    Draft::prepare(path, content, visibility)?.publish()
+}
+
+/// The next content of a file. Files that belong together are all prepared before the first one is published.
+pub(super) struct Draft<'a> {
+    target: PathBuf,
+    content: &'a [u8],
+    way: Way,
+}
+
+enum Way {
+    Rename(NamedTempFile),
+    InPlace(File),
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn prepare(path: &Path, content: &'a [u8], visibility: Visibility) -> io::Result<Draft<'a>> {
+        let existing = match fs::metadata(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found?),
+        };
+        let target = resolve(path);
+        let in_place = || File::options().write(true).open(path).map(Way::InPlace);
+        let way = if existing.as_ref().is_some_and(|found| !found.is_file() || system::is_shared(path, found))
+        {
+            in_place()?
+        } else {
+            match write_beside(&target, content, existing.as_ref(), visibility) {
+                Err(error) if existing.is_some() && is_forbidden(&error) => in_place()?,
+                written => Way::Rename(written?),
+            }
+        };
+        Ok(Draft { target, content, way })
+    }
+
+    pub(super) fn publish(self) -> io::Result<()> {
+        let mut file = match self.way {
+            Way::InPlace(file) => file,
+            Way::Rename(file) => match file.persist(&self.target) {
+                Ok(_) => return system::sync_directory(directory_of(&self.target)),
+                Err(failed) if is_forbidden(&failed.error) => {
+                    File::options().write(true).open(&self.target)?
+                }
+                Err(failed) => return Err(failed.error),
+            },
+        };
+        file.write_all(self.content)?;
+        if file.metadata()?.is_file() {
+            file.set_len(crate::base::primitives::to_u64(self.content.len()))?;
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the directory, the owner or a mount of the file prevents its replacement.
+fn is_forbidden(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy
+    )
+}
+
+/// Follows symbolic links, also to a file that does not exist yet.
+fn resolve(path: &Path) -> PathBuf {
+    let next = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
+    core::iter::successors(Some(path.to_owned()), next).take(LINKS_MAX + 1).last().unwrap_or_default()
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn write_beside(
+    target: &Path,
+    content: &[u8],
+    existing: Option<&Metadata>,
+    visibility: Visibility,
+) -> io::Result<NamedTempFile> {
+    let mut file = system::create(directory_of(target), existing, visibility)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    Ok(file)
+}
+
+#[cfg(unix)]
+mod system {
+    use std::fs::Permissions;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+
+    use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
+
+    /// Returns whether a file has hard links or an access control list, which a new file would lack.
+    pub(super) fn is_shared(path: &Path, found: &Metadata) -> bool {
+        found.nlink() > 1 || has_access_list(path)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn has_access_list(path: &Path) -> bool {
+        rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok()
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn has_access_list(_: &Path) -> bool {
+        false
+    }
+
+    pub(super) fn create(
+        directory: &Path,
+        existing: Option<&Metadata>,
+        visibility: Visibility,
+    ) -> io::Result<NamedTempFile> {
+        let mode = if visibility == Visibility::Owner { 0o600 } else { 0o644 };
+        let file =
+            tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
+        let Some(existing) = existing else { return Ok(file) };
+        let created = file.as_file().metadata()?;
+        if (created.uid(), created.gid()) != (existing.uid(), existing.gid()) {
+            fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
+        }
+        // An empty file that everyone can read is from `touch` or a redirection, and no choice for a key.
+        if existing.len() > 0 || existing.mode() & 0o004 == 0 {
+            file.as_file().set_permissions(existing.permissions())?;
+        }
+        Ok(file)
+    }
+
+    /// Syncs a directory, unless this user may only write to it.
+    pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
+        File::open(directory).map_or(Ok(()), |directory| directory.sync_all())
+    }
+}
+
+#[cfg(not(unix))]
+mod system {
+    use super::{Metadata, NamedTempFile, Path, Visibility, io};
+
+    /// Any file may have an access control list.
+    pub(super) fn is_shared(_: &Path, _: &Metadata) -> bool {
+        true
+    }
+
+    pub(super) fn create(directory: &Path, _: Option<&Metadata>, _: Visibility) -> io::Result<NamedTempFile> {
+        NamedTempFile::new_in(directory)
+    }
+
+    pub(super) fn sync_directory(_: &Path) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+
+    use super::*;
+
+    #[test]
+    fn replaced_file_keeps_its_owner_its_mode_and_its_links() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link, twin] = ["file", "link", "twin"].map(|name| directory.path().join(name));
+        let attributes = || fs::metadata(&file).map(|it| (it.mode() & 0o777, it.uid(), it.gid())).unwrap();
+        symlink("file", &link).unwrap();
+        write_file(&link, b"first", Visibility::Owner).unwrap();
+        assert_eq!(attributes().0, 0o600);
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root can give a file away.
+        let _ = chown(&file, Some(1234), Some(1234));
+        let before = attributes();
+        write_file(&link, b"second", Visibility::Owner).unwrap();
+        assert_eq!((fs::read(&file).unwrap(), attributes()), (b"second".to_vec(), before));
+        fs::hard_link(&file, &twin).unwrap();
+        write_file(&link, b"last", Visibility::Owner).unwrap();
+        assert_eq!((fs::read(&twin).unwrap(), attributes()), (b"last".to_vec(), before));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+    }
+}

@@ -1,0 +1,260 @@
+//! Signs certificates with the key of any CA, and verifies each one before it is used.
+//!
+//! rcgen builds the certificate, but cannot sign for every CA. It re-encodes the issuer's name, which loses repeated and
+//! multi-valued attributes, and with ring it reads only PKCS #8. So this module copies the name byte for byte, and signs
+//! through rustls.
+
+use core::time::Duration;
+
+use rcgen::{CertificateParams, PublicKeyData, SignatureAlgorithm};
+use rustls::SignatureScheme;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::Signer;
+use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::X509Certificate;
+
+use super::credentials::{CredentialsError, expiry, is_for_key, is_self_signed};
+use super::provider::crypto_provider;
+
+/// The signatures that all peers can verify.
+static ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
+    (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
+    (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
+    (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+    (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
+];
+/// Those that only aws-lc-rs has.
+static FURTHER_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
+    #[cfg(feature = "quic-aws-lc-rs")]
+    (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
+];
+/// Position of the issuer's name in a certificate, after the version, the serial number and the algorithm (RFC 5280 §4.1).
+const ISSUER_FIELD: usize = 3;
+
+/// The key of a CA, and its certificates.
+pub(super) struct Issuer {
+    pub(super) key: PrivateKeyDer<'static>,
+    /// The certificate of the key, followed by those of the CAs above it, as far as they are known.
+    pub(super) chain: Vec<CertificateDer<'static>>,
+}
+
+/// The reason why a key and some certificates are no CA.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IssuerError {
+    #[error(
+        "it contains no usable private key: use Ed25519, ECDSA with P-256 or P-384, or RSA with 2048 to 4096 bits"
+    )]
+    Key,
+    #[error("it contains no certificate for the key in ca.key")]
+    NoCertificate,
+    #[error(
+        "the certificate for the key in ca.key is not that of a CA: it needs the basic constraint CA:TRUE"
+    )]
+    NoAuthority,
+}
+
+impl Issuer {
+    /// Finds the chain of a key among certificates in any order. Of two for the same key, the one that lasts longer counts.
+    pub(super) fn new(
+        key: PrivateKeyDer<'static>,
+        mut others: Vec<CertificateDer<'static>>,
+    ) -> Result<Issuer, IssuerError> {
+        signer_of(&key).ok_or(IssuerError::Key)?;
+        others.sort_by_key(expiry);
+        let mut next = others.iter().rposition(|certificate| is_for_key(certificate, &key));
+        let mut chain = Vec::new();
+        while let Some(certificate) = next.map(|position| others.remove(position)) {
+            next = others
+                .iter()
+                .rposition(|other| !is_self_signed(&certificate) && names_as_issuer(&certificate, other));
+            chain.push(certificate);
+        }
+        let own = chain.first().ok_or(IssuerError::NoCertificate)?;
+        if !is_self_signed(own) && !parse(own).is_some_and(|own| own.is_ca()) {
+            return Err(IssuerError::NoAuthority);
+        }
+        Ok(Issuer { key, chain })
+    }
+
+    /// Returns the certificate of the highest CA that is known.
+    pub(super) fn top(&self) -> &CertificateDer<'static> {
+        &self.chain[self.chain.len() - 1]
+    }
+
+    /// Checks that all CAs of the chain are valid by the system's clock.
+    pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
+        match self.chain.iter().filter_map(|it| parse(it)).find(|it| !it.validity().is_valid()) {
+            Some(it) => Err(CredentialsError::Authority(format!(
+                "{:?} has expired or is not valid yet: it lasts from {} to {}",
+                it.subject().to_string(),
+                it.validity().not_before,
+                it.validity().not_after
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Signs a certificate that expires no later than the CAs. Returns it, followed by the intermediate CAs.
+    ///
+    /// Fails unless a peer that trusts `root` would accept it.
+    pub(super) fn sign(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+        root: &CertificateDer<'_>,
+    ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+        let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|it| parse(it)).collect();
+        let own = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
+        let ends = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
+        params.not_after = ends.fold(params.not_after, Ord::min).max(params.not_before);
+        let draft =
+            params.signed_by(key, &rcgen::Issuer::new(CertificateParams::default(), Unsigned(algorithm)))?;
+        let mut parts = split(draft.der())?;
+        let mut fields = split(&parts[0])?;
+        fields[ISSUER_FIELD] = own.subject().as_raw().to_vec();
+        parts[0] = join(&fields);
+        let signature =
+            signer.sign(&parts[0]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
+        parts[2] = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
+        let intermediates = self.chain.iter().filter(|it| !is_self_signed(it)).cloned();
+        let chain: Vec<_> = [join(&parts).into()].into_iter().chain(intermediates).collect();
+        let serves = params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth);
+        for usage in [KeyUsage::client_auth()].into_iter().chain(serves.then(KeyUsage::server_auth)) {
+            verify(&chain, root, usage).map_err(|error| {
+                CredentialsError::Authority(format!(
+                    "peers would reject the certificate ({error}); check the name constraints, path lengths and usages of \
+                     the CAs, and that ca.pem has the whole chain"
+                ))
+            })?;
+        }
+        Ok(chain)
+    }
+}
+
+/// Verifies a chain as of its last second, which needs no clock.
+fn verify(
+    chain: &[CertificateDer<'_>],
+    root: &CertificateDer<'_>,
+    usage: KeyUsage,
+) -> Result<(), webpki::Error> {
+    let (own, anchors) = (EndEntityCert::try_from(&chain[0])?, [webpki::anchor_from_trusted_cert(root)?]);
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
+    own.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None).map(drop)
+}
+
+fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
+    let key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
+    let mut all = ALGORITHMS.iter().chain(FURTHER_ALGORITHMS);
+    all.find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, *algorithm)))
+}
+
+/// Returns whether a certificate has the name of another as its issuer, and also the ID of its key if both have one.
+pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
+    let Some((certificate, other)) = parse(certificate).zip(parse(other)) else { return false };
+    let wanted = certificate.iter_extensions().find_map(|extension| {
+        let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
+        id.key_identifier.as_ref()
+    });
+    let is_other_key = other.iter_extensions().any(|extension| {
+        matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id) if wanted.is_some_and(|it| it != id))
+    });
+    certificate.issuer().as_raw() == other.subject().as_raw() && !is_other_key
+}
+
+fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
+}
+
+/// Splits a DER sequence into its encoded elements.
+fn split(der: &[u8]) -> Result<Vec<Vec<u8>>, rcgen::Error> {
+    let elements = yasna::parse_der(der, |reader| reader.collect_sequence_of(|element| element.read_der()));
+    elements.map_err(|_| rcgen::Error::CouldNotParseCertificate)
+}
+
+fn join(elements: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|sequence| {
+            for element in elements {
+                sequence.next().write_der(element);
+            }
+        });
+    })
+}
+
+/// Makes rcgen name an algorithm, and leave the signature empty.
+struct Unsigned(&'static SignatureAlgorithm);
+
+impl PublicKeyData for Unsigned {
+    fn der_bytes(&self) -> &[u8] {
+        &[]
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        self.0
+    }
+}
+
+impl rcgen::SigningKey for Unsigned {
+    fn sign(&self, _: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        Ok(Vec::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertifiedIssuer, DnType, GeneralSubtree, IsCa, KeyPair, NameConstraints};
+
+    use super::*;
+    use crate::node::Caller;
+    use crate::quic::{Authority, Credentials, Identity};
+
+    /// Issues a certificate with a CA two levels below its root, whose key is in SEC1, and reads it as a peer that trusts the root.
+    fn issue(change: impl FnOnce(&mut CertificateParams)) -> Result<Credentials, CredentialsError> {
+        let [root, middle, mut own] = ["root", "middle", "own"].map(|name| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params
+        });
+        change(&mut own);
+        let root = CertifiedIssuer::self_signed(root, KeyPair::generate()?)?;
+        let middle = CertifiedIssuer::signed_by(middle, KeyPair::generate()?, &root)?;
+        let own = CertifiedIssuer::signed_by(own, KeyPair::generate()?, &middle)?;
+        let sec1 = yasna::parse_der(&split(own.key().serialized_der())?[2], |key| key.read_bytes()).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name, text: String| std::fs::write(folder.path().join(name), text).unwrap();
+        write("ca.key", pem::encode(&pem::Pem::new("EC PRIVATE KEY", sec1)));
+        write("ca.pem", [middle.pem(), root.pem(), own.pem()].concat());
+        write("root.pem", root.pem());
+        let identity = Identity { caller: Caller::Client, cluster: "prod".parse().unwrap() };
+        let (certificate, key) =
+            Authority::read(folder.path())?.issue_files(&identity, folder.path(), "client")?;
+        Credentials::read(&folder.path().join("root.pem"), &certificate, &key)
+    }
+
+    #[test]
+    fn certificate_of_a_ca_with_repeated_attributes_is_valid_under_the_root() {
+        let issued = issue(|ca| {
+            ca.distinguished_name.push(DnType::OrganizationalUnitName, "one");
+            ca.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), "two");
+        });
+        issued.unwrap().verify().unwrap();
+    }
+
+    #[test]
+    fn certificate_that_peers_would_reject_is_not_issued() {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("example.com".to_owned())];
+        let constraints = NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() };
+        for (issued, reason) in [
+            (issue(|ca| ca.name_constraints = Some(constraints)), "name constraints"),
+            (issue(|ca| ca.is_ca = IsCa::ExplicitNoCa), "CA:TRUE"),
+            (issue(|ca| ca.not_after = rcgen::date_time_ymd(2001, 1, 1)), "has expired"),
+        ] {
+            let error = issued.unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
