@@ -24,6 +24,9 @@ impl Checkers {
             return;
         }
         let Some(failure) = report.failure else { return self.count(rule) };
+        if report.may_follow_suspension && self.service.was_suspended(began) {
+            return self.exempt(Exemption::AccessSuspended);
+        }
         let removed: Vec<u64> = self.removed().collect();
         if report.node.is_some_and(|node| removed.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);
@@ -63,6 +66,11 @@ impl Checkers {
                 if self.service.elections > ELECTIONS_MAX { broken(Rule::Leadership, what) } else { Ok(()) };
             self.judge(Rule::Leadership, verdict);
         }
+    }
+
+    /// Records that the programs are about to lose their access, or that they have it again.
+    pub fn suspends(&mut self, begins: bool) {
+        self.service.suspends(begins, self.now);
     }
 
     /// Records that the operator has finished all procedures.

@@ -204,9 +204,9 @@ impl Coordination {
         }
         self.is_incomplete |= self.leases.evicts(entry, self.level);
         let Some((ticket, command)) = command_in(entry) else {
-            return self.leases.open(index, entry);
+            return self.leases.open(index, entry, self.level);
         };
-        if ticket.is_some_and(|ticket| self.leases.is_foreign(entry, ticket.session)) {
+        if ticket.is_some_and(|ticket| !self.leases.admits(entry, ticket.session, command, self.level)) {
             return;
         }
         let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));

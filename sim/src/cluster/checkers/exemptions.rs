@@ -36,7 +36,6 @@ impl fmt::Display for Ground {
 }
 
 const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
-const ACCESS: Ground = Ground::Open("rights and certificates that change");
 const ALL_CALLS: Ground = Ground::Open("one generator and one model for all calls");
 
 const fn manual(page: &'static str, sentence: &'static str) -> Ground {
@@ -130,7 +129,8 @@ exemptions! {
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
         manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
     UnboundedStorage "memory has no bound" ALL_CALLS,
-    HoldersKeepRights "lock holders and producers keep their rights" ACCESS,
+    AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
+        manual("access", "A write that was in flight can end with an unknown outcome."),
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" ALL_CALLS,
     UnevenClocks "timing is not judged after a clock has jumped or drifted" ALL_CALLS,
     LargeRun "records are not judged among thousands of partitions" ALL_CALLS,
@@ -162,7 +162,6 @@ impl Exemption {
             (Exemption::PreparedOperation, has(is_prepared) && shape.trial != Some(Trial::Graceful)),
             (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
             (Exemption::UnboundedStorage, true),
-            (Exemption::HoldersKeepRights, shape.restricts),
             (Exemption::CarefulClients, true),
             (Exemption::UnevenClocks, !scenario.has_even_clocks()),
             (Exemption::LargeRun, shape.is_crowded()),

@@ -9,11 +9,11 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_cluster::access::Principal;
+use rivven_cluster::access::{ACCESS_CHANGES, Principal};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::session::{
-    ANSWERS_MAX, ENDED_AT_ONCE, LEASES, LEASES_MAX, SESSIONS_END, Ticket, time_in,
+    ANSWERS_MAX, ENDED_AT_ONCE, LEASES, LEASES_MAX, Release, SESSIONS_END, Termination, Ticket, time_in,
 };
 use rivven_cluster::wire::codec;
 
@@ -55,6 +55,10 @@ pub enum Renewed {
 #[derive(Clone)]
 struct Open {
     owner: Option<Principal>,
+    /// The restricted client that has sent the first command, while there was no owner.
+    claimant: Option<Principal>,
+    /// Whether an operator has ended it.
+    is_ended: bool,
     lifetime: Duration,
     ends: Duration,
     /// Lowest number of a command that may still be executed.
@@ -99,26 +103,58 @@ impl Leases {
             && lifetime_in(entry).is_some()
     }
 
-    /// Opens a session if the entry at `index` does so, and the session table has room.
-    pub fn open(&mut self, index: LogIndex, entry: &[u8]) {
-        if let Some(lifetime) = lifetime_in(entry).filter(|_| self.open.len() < Knob::Sessions.or(LEASES_MAX))
-        {
-            let ends = self.time + lifetime;
-            let owner = split(entry).0.map(|(caller, _)| caller);
-            self.open.insert(index, Open { owner, lifetime, ends, oldest: 0, executed: BTreeSet::new() });
+    /// Opens a session if the entry at `index` does so, and the session table has room. Or ends those that it names.
+    pub fn open(&mut self, index: LogIndex, entry: &[u8], level: u16) {
+        if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
+            for (_, open) in self.open.iter_mut().filter(|(id, _)| sessions.contains(id)) {
+                open.is_ended = true;
+                if release == Release::UnsafeImmediate {
+                    open.ends = open.ends.min(self.time);
+                }
+            }
+        }
+        let Some(lifetime) = lifetime_in(entry) else { return };
+        let (owner, is_restricted) = split(entry).0.unzip();
+        let (capacity, counted) =
+            (Knob::Sessions.or(LEASES_MAX), self.open.values().filter(|open| !open.is_ended));
+        let mut taken = counted.clone().count();
+        if is_restricted == Some(true) && level >= ACCESS_CHANGES {
+            taken += counted.filter(|open| open.owner == owner).count() + capacity / 16;
+        }
+        if taken < capacity {
+            let (ends, executed) = (self.time + lifetime, BTreeSet::new());
+            self.open.insert(
+                index,
+                Open { owner, claimant: None, is_ended: false, lifetime, ends, oldest: 0, executed },
+            );
         }
     }
 
-    /// Checks whether the caller of an entry may not use a session, so that the entry has no effect.
-    pub fn is_foreign(&self, entry: &[u8], session: LogIndex) -> bool {
-        let (Some((caller, is_restricted)), Some(open)) = (split(entry).0, self.open.get(&session)) else {
+    /// Checks whether the caller of an entry may use a session. Otherwise the entry at most extends it.
+    pub fn admits(&mut self, entry: &[u8], session: LogIndex, command: &[u8], level: u16) -> bool {
+        let Some(open) = self.open.get_mut(&session).filter(|open| open.ends > self.time && !open.is_ended)
+        else {
             return false;
         };
+        let Some((caller, is_restricted)) = split(entry).0 else { return true };
         match open.owner {
-            Some(owner) if owner == caller => false,
-            Some(owner) => is_restricted || owner.name().is_some() || caller.name().is_some(),
-            None => is_restricted,
+            Some(owner) => {
+                return owner == caller
+                    || !(is_restricted || owner.name().is_some() || caller.name().is_some());
+            }
+            None if level < ACCESS_CHANGES => return !is_restricted,
+            None if !is_restricted => open.owner = Some(caller),
+            None if command.is_empty() => {
+                open.ends = self.time + open.lifetime;
+                return false;
+            }
+            None if open.claimant.is_some() => return open.claimant == Some(caller),
+            None => {
+                open.claimant = Some(caller);
+                open.oldest = open.executed.last().map_or(open.oldest, |last| last + 1);
+            }
         }
+        true
     }
 
     /// Renews the session of the command at an index, or ends it.
@@ -275,7 +311,7 @@ mod tests {
         let mut leases = Leases::default();
         let open = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
         leases.pass(SESSION, &open, LEASES, 0);
-        leases.open(SESSION, &open);
+        leases.open(SESSION, &open, LEASES);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.pass(LogIndex::new(3), &renewal, LEASES, 0), []);
@@ -312,7 +348,7 @@ mod tests {
     #[test]
     fn duplicate_command_is_not_applied() {
         let mut leases = Leases::default();
-        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))));
+        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))), LEASES);
         let index = LogIndex::new(9);
         let renew = |leases: &mut Leases, number, oldest, command: &[u8]| {
             leases.renew(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)

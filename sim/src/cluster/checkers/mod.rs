@@ -1025,7 +1025,7 @@ impl Checkers {
         let settled = indexes.commit.min(indexes.persisted);
         let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
         self.note(verdict);
-        self.access.settled(node, indexes.commit);
+        self.access.settled(node, indexes.commit, indexes.applied);
         for at in self.committed.take_news() {
             self.count(Rule::Committed);
             if matches!(self.copies.content(at), Some(Content::Change(_))) {

@@ -90,13 +90,15 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     let formed = FORMED + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
     shape.end_faults_at(formed);
     shape.rest = None;
-    // The scenario itself upgrades a node by killing it, and a first restriction ends the leases of its client.
+    // The scenario itself upgrades a node by killing it.
     shape.upgrade_at = 0;
-    shape.restricts = false;
     if kind != RollingUpgrade && shape.program != Program::Map {
         shape.program = Program::Ledger;
     }
+    // A join token is for the first CA.
+    let replaces_authority = shape.renews_certificates && kind != ScaleUp;
     plan.maintain(kind);
+    plan.shape.renews_certificates = replaces_authority;
     for _ in 0..plan.stream.below(3) {
         let (node, begins) = (plan.stream.between(1, plan.shape.nodes + 1), formed + plan.stream.below(3000));
         plan.add(begins, begins + 500, Fault::HandOver { node });

@@ -61,6 +61,8 @@ marks! {
     Outdated "a node of an earlier version halted, or did not start",
     PolicyChanged "an operator changed the access policy",
     PermissionDenied "a request of a restricted or revoked client was denied",
+    AccessSuspended "lock holders and producers lost their rights or their sessions",
+    HolderEvicted "an evicted holder learned of its loss, and its lock passed on",
     RemovedNodeDenied "a request of a removed node was denied",
     ForwardedTogether "a new feature was used after all nodes were upgraded",
     WipedRefused "a node with an empty disk was refused",

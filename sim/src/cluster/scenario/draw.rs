@@ -1,6 +1,7 @@
 //! Draws the [conditions](super::conditions) of a run.
 
 use core::num::NonZeroU16;
+use core::ops::Range;
 
 use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
@@ -8,7 +9,7 @@ use rivven_cluster::partition::replicas;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 
-use super::conditions::{RecordLimits, Rest, Traffic};
+use super::conditions::{RecordLimits, Rest, Traffic, Trial};
 use super::shape::Shape;
 use crate::kit::runtime::choice::pick;
 
@@ -135,6 +136,16 @@ impl Shape {
     pub fn rests_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
         let rest = self.rest.filter(|rest| rest.traffic == traffic && (rest.from..rest.until).contains(&at));
         rest.map(|rest| rest.until)
+    }
+
+    /// Returns the seconds of the run in which the restricted programs get no new certificate, so that theirs expire.
+    pub(crate) fn certificate_lapse(&self) -> Option<Range<u64>> {
+        let begins = match self.trial {
+            Some(Trial::Lasting) => self.faults_until + self.service_bound(),
+            Some(Trial::Graceful) => self.faults_until + 1000,
+            None => self.faults_until.saturating_sub(5000) / 2,
+        };
+        (self.suspends_access && self.certificate_seconds > 0).then(|| begins / 1000..begins / 1000 + 4)
     }
 
     /// Applies the lowered limits to the settings of the replicas.

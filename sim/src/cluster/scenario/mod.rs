@@ -21,6 +21,7 @@ use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
 use crate::cluster::faults;
 pub use crate::kit::faults::WorldKind;
 use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::choice::pick;
 
 /// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
@@ -79,6 +80,8 @@ impl Scenario {
         if world == WorldKind::Turmoil {
             shape.stale_names = root.stream("stale names", 0).chance(1, 4);
             shape.renews_certificates = root.stream("new certificates", 0).chance(1, 4);
+            shape.certificate_seconds =
+                *pick(&mut root.stream("short certificates", 0), &[0, 0, 0, 6, 8, 16]);
         }
         if kind == Kind::Large {
             shape.enlarge(variant, &mut root.stream("size", 0));
@@ -102,6 +105,7 @@ impl Scenario {
         shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
         shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
         shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
+        shape.suspends_access = shape.restricts && root.stream("suspensions", 0).chance(2, 3);
         shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
         let has_newcomer = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && shape.newcomers > 0;
         shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);

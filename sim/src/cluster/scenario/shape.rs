@@ -66,6 +66,9 @@ pub struct Shape {
     /// Whether the certificate authority (CA) is rotated during the faults.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub renews_certificates: bool,
+    /// Lifetime of all certificates in the turmoil world, which are renewed halfway; 0 if they do not expire.
+    #[serde(default)]
+    pub certificate_seconds: u16,
     /// Interval of the heartbeats that nodes send for their partitions; 0 if there are no partitions.
     #[serde(default)]
     pub beat_interval: u64,
@@ -148,6 +151,9 @@ pub struct Shape {
     /// Whether an operator keeps changing the permissions of some clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restricts: bool,
+    /// Whether the restricted programs lose and regain their access.
+    #[serde(default)]
+    pub suspends_access: bool,
     /// Whether an operator adds the last newcomer, at about the time when it asks to join.
     #[serde(default, skip_serializing_if = "is_default")]
     pub adds_by_hand: bool,

@@ -71,6 +71,8 @@ impl Shrink for Scenario {
         |scenario| changed(scenario, |shape| shape.has_embedder = false),
         |scenario| changed(scenario, |shape| shape.has_priorities = false),
         |scenario| changed(scenario, |shape| shape.backs_up = false),
+        |scenario| changed(scenario, |shape| shape.certificate_seconds = 0),
+        |scenario| changed(scenario, |shape| shape.suspends_access = false),
         |scenario| changed(scenario, |shape| shape.restricts = false),
         |scenario| {
             changed(scenario, |shape| {

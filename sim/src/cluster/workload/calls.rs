@@ -5,9 +5,11 @@ use core::panic::Location;
 use std::sync::atomic::Ordering;
 
 use rivven_cluster::Client;
+use rivven_cluster::access::DenialKind;
 use rivven_cluster::client::{ClientError, ConsumeFailure, GroupFailure, PartitionError, ProduceFailure};
 use rivven_cluster::node::{Caller, Rejection};
 use rivven_cluster::partition::replicas::io::PartitionRequestError;
+use rivven_cluster::quic::AccessError;
 use rivven_cluster::quic::{OnlineBackupError, TokenError};
 
 use super::stage::{Actor, WorkloadEvent};
@@ -17,6 +19,29 @@ use crate::cluster::checkers::{CallReport, Needs};
 pub(super) trait CallError: Display {
     /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
     fn is_outage(&self) -> bool;
+
+    fn access(&self) -> AccessSignal {
+        AccessSignal::None
+    }
+}
+
+/// What an error says about the access of its client.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum AccessSignal {
+    None,
+    Denied,
+    /// The outcome is unknown, as it may be if the access has ended during the call.
+    Unknown,
+}
+
+impl AccessSignal {
+    fn new(denial: Option<DenialKind>, is_unknown: bool) -> AccessSignal {
+        match denial {
+            Some(_) => AccessSignal::Denied,
+            None if is_unknown => AccessSignal::Unknown,
+            None => AccessSignal::None,
+        }
+    }
 }
 
 impl Actor {
@@ -52,18 +77,36 @@ impl Actor {
         async move {
             let began = self.moment().now;
             let result = call.await;
-            let outage = result.as_ref().err().filter(|error| error.is_outage());
+            // The programs have all the grants that they need.
+            let signal =
+                result.as_ref().err().filter(|_| self.client.is_some()).map_or(AccessSignal::None, E::access);
+            let outage =
+                result.as_ref().err().filter(|error| error.is_outage() || signal == AccessSignal::Denied);
             let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.report_call(began, needs, failure);
+                let may_follow_suspension = signal != AccessSignal::None;
+                self.report(WorkloadEvent::Called(CallReport {
+                    began,
+                    node: self.node,
+                    needs,
+                    failure,
+                    may_follow_suspension,
+                }));
             }
             result
         }
     }
 
-    /// Reports the outcome of a call that began at this time, in nanoseconds.
+    /// Reports whether something that began at this time, in nanoseconds, was lost or has an unknown outcome.
     pub(super) fn report_call(&self, began: u64, needs: Needs, failure: Option<String>) {
-        self.report(WorkloadEvent::Called(CallReport { began, node: self.node, needs, failure }));
+        let may_follow_suspension = self.client.is_some();
+        self.report(WorkloadEvent::Called(CallReport {
+            began,
+            node: self.node,
+            needs,
+            failure,
+            may_follow_suspension,
+        }));
     }
 
     /// Makes a call whose answer the program does not need. The checkers find its effect in the log.
@@ -88,6 +131,12 @@ impl Actor {
 }
 
 impl CallError for ClientError {
+    fn access(&self) -> AccessSignal {
+        // Programs also send what only a later version of the state machine understands.
+        let is_undecodable = self.to_string().contains("cannot decode");
+        AccessSignal::new(self.denial().filter(|_| !is_undecodable), matches!(self, ClientError::Unknown(_)))
+    }
+
     fn is_outage(&self) -> bool {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
         matches!(
@@ -103,6 +152,10 @@ impl CallError for ClientError {
 }
 
 impl CallError for PartitionError {
+    fn access(&self) -> AccessSignal {
+        AccessSignal::new(self.denial(), matches!(self, PartitionError::Client(ClientError::Unknown(_))))
+    }
+
     fn is_outage(&self) -> bool {
         matches!(self, PartitionError::Leaderless(_))
             || matches!(self, PartitionError::Client(error) if error.is_outage())
@@ -116,6 +169,10 @@ impl CallError for PartitionRequestError {
 }
 
 impl CallError for ProduceFailure {
+    fn access(&self) -> AccessSignal {
+        AccessSignal::new(self.denial(), matches!(self, ProduceFailure::Unknown(_)))
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are timeouts")]
     fn is_outage(&self) -> bool {
         match self {
@@ -127,6 +184,10 @@ impl CallError for ProduceFailure {
 }
 
 impl CallError for ConsumeFailure {
+    fn access(&self) -> AccessSignal {
+        AccessSignal::new(self.denial(), false)
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others describe the records")]
     fn is_outage(&self) -> bool {
         match self {
@@ -138,6 +199,10 @@ impl CallError for ConsumeFailure {
 }
 
 impl CallError for GroupFailure {
+    fn access(&self) -> AccessSignal {
+        AccessSignal::new(self.denial(), matches!(self, GroupFailure::Client(ClientError::Unknown(_))))
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are the member's own doing")]
     fn is_outage(&self) -> bool {
         match self {
@@ -157,5 +222,11 @@ impl CallError for OnlineBackupError {
 impl CallError for TokenError {
     fn is_outage(&self) -> bool {
         matches!(self, TokenError::Client(error) if error.is_outage())
+    }
+}
+
+impl CallError for AccessError {
+    fn is_outage(&self) -> bool {
+        matches!(self, AccessError::Client(error) if error.is_outage())
     }
 }

@@ -13,6 +13,7 @@
 //! | `blunders` | a client and an operator whose requests must all fail |
 //! | `hoarder` | clients that fill the disks of the databases |
 //! | `monitor` | an operator who polls the health, and clients that keep a lease or a session |
+//! | `tenants`, `suspensions`, `evictions` | operators who change the access of clients, and clients that try to exceed it |
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
@@ -24,6 +25,7 @@ mod calls;
 pub mod coordination;
 pub mod default_app;
 pub(crate) mod embedder;
+mod evictions;
 pub(crate) mod formats;
 pub mod group;
 pub mod history;
@@ -38,6 +40,7 @@ pub(crate) mod programs;
 pub(crate) mod recorded;
 pub mod records;
 pub(crate) mod stage;
+mod suspensions;
 pub(crate) mod tenants;
 mod ticket;
 pub mod upgrades;

@@ -1,6 +1,9 @@
 //! The names of clients, keys and topics that programs use and checkers recognize.
 
-use rivven_cluster::access::Resource;
+use rivven_cluster::access::{Access, Grant, Resource};
+use rivven_cluster::kv::SYSTEM_PREFIX;
+
+use super::ledger::LEDGER;
 
 /// Name of the client of the other programs, which is restricted to all that they need.
 pub(crate) const PROGRAMS: &str = "programs";
@@ -21,3 +24,15 @@ pub(crate) const KEYS: [(&str, Resource, &str); 7] = [
 
 /// Name of the topic that is created first.
 pub(crate) const FIRST_TOPIC: &str = "topic-0";
+
+/// Returns the grants that the other programs need.
+pub(crate) fn grants_of_programs() -> Vec<Grant> {
+    let mut grants = Grant::all(Access::Write, "");
+    grants.retain(|grant| grant.resource != Resource::Custom);
+    grants.extend([
+        Grant::new(Access::Write, Resource::Custom, LEDGER),
+        Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
+        Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
+    ]);
+    grants
+}

@@ -6,10 +6,10 @@ use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::app::Application;
-use super::stage::{WorkloadEnvironment, WorkloadEvent, WorldHandle};
+use super::stage::{Actor, WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::{
-    admin, backups, blunders, coordination, embedder, group, hoarder, monitor, operator, procedures, records,
-    tenants,
+    admin, backups, blunders, coordination, embedder, evictions, group, hoarder, monitor, operator,
+    procedures, records, suspensions, tenants,
 };
 use crate::cluster::checkers::Exemption;
 use crate::cluster::scenario::{Scenario, WorldKind};
@@ -29,7 +29,7 @@ impl Programs {
         let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
         let actor = || stage.actor(site, seed);
         let restricts = shape.restricts && tenants::are_served(app);
-        let mut all: Vec<BoxFuture<()>> = if restricts { tenants::all(actor) } else { Vec::new() };
+        let mut all: Vec<BoxFuture<()>> = if restricts { of_access(scenario, actor) } else { Vec::new() };
         let restricted = || actor().with_client(restricts.then(tenants::programs));
         if shape.beat_interval > 0 {
             let has_procedure = stage.operator().is_some();
@@ -66,7 +66,7 @@ impl Programs {
             all.push(Box::pin(monitor::poll_health(actor())));
         }
         if shape.trial.is_some() && app.coordinates() {
-            all.push(Box::pin(monitor::keep_lease(actor())));
+            all.push(Box::pin(monitor::keep_lease(restricted())));
         }
         if shape.has_long_session {
             all.push(Box::pin(monitor::open_long_session(actor())));
@@ -107,4 +107,17 @@ impl Programs {
     pub(crate) async fn run(self) {
         self.0.into_iter().collect::<JoinSet<()>>().join_all().await;
     }
+}
+
+/// Returns the programs that change the access policy, and those that probe it.
+fn of_access(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut all = tenants::all(&actor);
+    all.push(Box::pin(suspensions::govern(actor())));
+    if scenario.world == WorldKind::Turmoil {
+        all.push(Box::pin(suspensions::report_lapse(actor())));
+    }
+    if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
+        all.push(Box::pin(evictions::evict(actor())));
+    }
+    all
 }

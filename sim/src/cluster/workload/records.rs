@@ -348,6 +348,7 @@ impl CheckedConsumer {
                 }
                 report_records(actor, partition, &records);
             }
+            Err(failure) if failure.denial().is_some() => {}
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
             Err(_) => {
                 self.due = None;

@@ -82,6 +82,8 @@ pub(crate) enum WorkloadEvent {
     Delivered(Delivery),
     Violated(Rule, String),
     Called(CallReport),
+    /// The programs are about to lose their access or their sessions (`true`), or that is over.
+    Suspends(bool),
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
     Health {
         began: u64,
@@ -132,6 +134,7 @@ impl WorkloadEvent {
             WorkloadEvent::Delivered(delivery) => checkers.delivered(delivery),
             WorkloadEvent::Violated(rule, what) => checkers.broken(rule, what),
             WorkloadEvent::Called(report) => checkers.called(report),
+            WorkloadEvent::Suspends(begins) => checkers.suspends(begins),
             WorkloadEvent::Health { began, health } => checkers.reports_health(began, health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::Effect(id, kind) => {
@@ -282,7 +285,7 @@ pub(crate) struct Actor {
     /// Number of the program, unique in the run.
     pub(crate) number: u64,
     choices: Arc<Mutex<Stream>>,
-    client: Option<Holder>,
+    pub(super) client: Option<Holder>,
     /// The node whose own client the program uses.
     pub(crate) node: Option<u64>,
     /// Whether the program has crashed and not started again. Its calls fail meanwhile.
@@ -345,7 +348,12 @@ impl Actor {
 
     /// Checks that the cluster has committed the feature level of access control.
     pub(crate) fn has_access_control(&self) -> bool {
-        self.moment().feature_level >= ACCESS_CONTROL
+        self.has_level(ACCESS_CONTROL)
+    }
+
+    /// Checks that the cluster has committed a feature level.
+    pub(crate) fn has_level(&self, level: u16) -> bool {
+        self.moment().feature_level >= level
     }
 
     /// Opens a client that knows only one address.

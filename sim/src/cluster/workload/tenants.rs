@@ -7,9 +7,9 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::Client;
-use rivven_cluster::access::{Access, Grant, Permissions, Resource, Revocation};
+use rivven_cluster::access::{ACCESS_CHANGES, Access, Grant, Permissions, Resource, Revocation};
 use rivven_cluster::id::{LogIndex, Offset, PeerName};
-use rivven_cluster::kv::{Command, Operation, Query, Range, SYSTEM_PREFIX, Scan, Test, Transaction};
+use rivven_cluster::kv::{Command, Operation, Query, Range, Scan, Test, Transaction};
 use rivven_cluster::node::{Caller, Rejection, Reply, Request};
 use rivven_cluster::partition::metadata::Command as Metadata;
 use rivven_cluster::partition::replica::io::Acks;
@@ -20,14 +20,13 @@ use rivven_cluster::session::{Proposal, Ticket};
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::app::Application;
-use super::ledger::LEDGER;
 use super::names::{KEYS, PROGRAMS};
 use super::stage::{Actor, Phase};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
-fn holder(name: &str, certificate: u64) -> Holder {
+pub(super) fn holder(name: &str, certificate: u64) -> Holder {
     Holder { principal: name.parse().expect("a valid name"), certificate }
 }
 
@@ -55,38 +54,27 @@ pub(super) fn all(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
 }
 
 async fn govern(actor: Actor) {
-    let (operator, mut is_confined) = (actor.open(Caller::Operator), false);
+    let operator = actor.open(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
         let certificate = credentials(tenant, 0).sender().certificate.filter(|_| actor.one_in(2));
         let revocation = certificate.map_or(Revocation::Name(tenant.principal), Revocation::Certificate);
         let change = async {
             match actor.below(12) {
-                _ if !is_confined => operator.restrict(programs().principal, grants_of_programs()).await,
                 0 => operator.unrestrict(tenant.principal).await,
                 1 | 2 => operator.revoke(revocation).await,
                 3..7 => operator.reinstate(revocation).await,
+                7 => operator.grant(tenant.principal, draw_grants(&actor)).await,
+                8 => operator.withdraw(tenant.principal, draw_grants(&actor)).await,
                 _ => operator.restrict(tenant.principal, draw_grants(&actor)).await,
             }
         };
         if let Some(Ok(())) = actor.before(Phase::Over, change).await {
-            is_confined = true;
             actor.reach(Mark::PolicyChanged);
         }
         actor.pause(10, 400).await;
         actor.rest(Traffic::Log).await;
     }
-}
-
-fn grants_of_programs() -> Vec<Grant> {
-    let mut grants = Grant::all(Access::Write, "");
-    grants.retain(|grant| grant.resource != Resource::Custom);
-    grants.extend([
-        Grant::new(Access::Write, Resource::Custom, LEDGER),
-        Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
-        Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
-    ]);
-    grants
 }
 
 fn draw_grants(actor: &Actor) -> Vec<Grant> {
@@ -96,7 +84,9 @@ fn draw_grants(actor: &Actor) -> Vec<Grant> {
             if resource == Resource::Topic { &["", "", "none"][..] } else { &["", "t/a/", "t/a/0", "t/b/"] };
         for _ in 0..actor.below(3) {
             let access = if actor.one_in(2) { Access::Read } else { Access::Write };
-            grants.extend(actor.pick(prefixes).map(|prefix| Grant::new(access, resource, *prefix)));
+            let is_exact = actor.has_level(ACCESS_CHANGES) && actor.one_in(4);
+            let grant = if is_exact { Grant::exact } else { Grant::new };
+            grants.extend(actor.pick(prefixes).map(|&prefix| grant(access, resource, prefix)));
         }
     }
     grants

@@ -20,7 +20,7 @@ use rivven_cluster::session::{Proposal, caller_in, command_in};
 use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::questions;
-use crate::cluster::workload::names::{PROGRAMS, TOPIC};
+use crate::cluster::workload::names::{PROGRAMS, TOPIC, grants_of_programs};
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
 #[derive(Clone, Default)]
@@ -46,6 +46,7 @@ pub struct Permissions {
 struct Process {
     sender: Option<Sender>,
     commit: LogIndex,
+    applied: LogIndex,
     removed: BTreeSet<NodeId>,
     asked: BTreeMap<RequestId, PendingRequest>,
 }
@@ -60,6 +61,8 @@ struct PendingRequest {
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
     objection: Option<String>,
+    /// Index that the node had applied then.
+    applied: LogIndex,
 }
 
 impl Permissions {
@@ -67,8 +70,10 @@ impl Permissions {
         self.nodes.remove(&node);
     }
 
-    pub fn settled(&mut self, node: u64, commit: LogIndex) {
-        self.nodes.entry(node).or_default().commit = commit;
+    pub fn settled(&mut self, node: u64, commit: LogIndex, applied: LogIndex) {
+        let process = self.nodes.entry(node).or_default();
+        process.commit = commit;
+        process.applied = applied;
     }
 
     /// Continues with the policy in the log of the only survivor.
@@ -97,6 +102,16 @@ impl Permissions {
         model.objection(sender, needs)
     }
 
+    /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
+    fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
+        let ((mut model, settled), needed) = (self.model_at(applied.min(self.known)), grants_of_programs());
+        model.suspends(programs, &needed)
+            || self.requested[settled..].iter().any(|change| {
+                model.apply(change);
+                model.suspends(programs, &needed)
+            })
+    }
+
     pub fn input(&mut self, node: u64, input: &Input) {
         let Input::Request { id, from, request } = input else { return };
         let process = self.nodes.entry(node).or_default();
@@ -112,7 +127,7 @@ impl Permissions {
         if is_repeated || (sender.principal.name().is_none() && !is_removed) {
             return;
         }
-        let mut asked = PendingRequest::of(sender, request);
+        let mut asked = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
         let needs = if asked.is_in_order { &[][..] } else { &asked.needs };
         asked.objection = match is_removed {
             true => (*request != Request::Members).then(|| format!("{} is removed", sender.principal)),
@@ -133,6 +148,7 @@ impl Permissions {
         // The programs also send what is malformed, and what only a later release understands.
         if matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"))
             && asked.sender.principal.name() == Some(PROGRAMS)
+            && !self.may_be_suspended(asked.applied, &asked.sender.principal)
         {
             return fail("the client has the permission".to_owned());
         }
@@ -238,7 +254,15 @@ impl PendingRequest {
         } else {
             (Vec::new(), false)
         };
-        PendingRequest { sender, needs, session, is_in_order, is_proposal, objection: None }
+        PendingRequest {
+            sender,
+            needs,
+            session,
+            is_in_order,
+            is_proposal,
+            objection: None,
+            applied: LogIndex::default(),
+        }
     }
 }
 

@@ -25,6 +25,11 @@ impl Model {
         match change.clone() {
             Change::Restrict(client, grants) => _ = self.grants.insert(client, grants),
             Change::Revoke(revocation) => _ = self.revoked.insert(revocation),
+            Change::Withdraw(client, grants) => {
+                if let Some(own) = self.grants.get_mut(&client) {
+                    own.retain(|grant| !grants.contains(grant));
+                }
+            }
             Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.widen(change),
         }
     }
@@ -32,7 +37,7 @@ impl Model {
     /// Applies only what a change allows, for one that may or may not be in effect.
     pub(super) fn widen(&mut self, change: &Change) {
         match change {
-            Change::Restrict(client, grants) => {
+            Change::Restrict(client, grants) | Change::Grant(client, grants) => {
                 if let Some(own) = self.grants.get_mut(client) {
                     own.extend(grants.iter().cloned());
                 }
@@ -41,6 +46,12 @@ impl Model {
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
             Change::Revoke(_) | _ => {}
         }
+    }
+
+    /// Returns whether a client is revoked, or lacks one of these grants.
+    pub(super) fn suspends(&self, client: &Principal, needed: &[Grant]) -> bool {
+        self.revoked.contains(&Revocation::Name(*client))
+            || self.grants.get(client).is_some_and(|own| needed.iter().any(|grant| !own.contains(grant)))
     }
 
     /// Returns why a sender may not make a request with these needs.
@@ -52,7 +63,10 @@ impl Model {
         let grants = self.grants.get(&sender.principal)?;
         let is_granted = |(access, resource, name): &RequiredPermission| {
             let covers = |grant: &Grant| grant.access == Access::Write || *access == Access::Read;
-            grants.iter().any(|it| covers(it) && it.resource == *resource && name.starts_with(&it.prefix))
+            let matches = |grant: &Grant| {
+                if grant.is_exact { *name == grant.prefix } else { name.starts_with(&grant.prefix) }
+            };
+            grants.iter().any(|it| covers(it) && it.resource == *resource && matches(it))
         };
         let missing = needs.iter().find(|need| !is_granted(need))?;
         Some(format!("{} lacks {missing:?}", sender.principal))

@@ -45,7 +45,7 @@ impl WorkloadEnvironment for ClientHost {
         };
         let client = Client::open(&environment, &self.renewals.credentials(holder), config)
             .expect("the credentials are valid");
-        if self.renewals.steps.is_some() {
+        if self.renewals.has_any() {
             tokio::spawn(self.renewals.follow(holder, client.certificate_reloader().clone(), seed));
         }
         client

@@ -1,56 +1,93 @@
-//! Replaces the certificate authority while nodes and clients work, in the steps that the guide describes for operators.
+//! Renews certificates and replaces their authority while nodes and clients work, as the guide describes for operators.
 //!
-//! After the last step, no node accepts the earlier certificates. The connections that were opened with them are closed.
+//! A paused process misses its renewals, and its certificate can expire.
 
 use core::time::Duration;
+use std::time::UNIX_EPOCH;
 
 use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::time::WALL_ORIGIN_UNIX;
 
-use crate::cluster::world::hosts::clock::sim_nanos;
-use crate::cluster::world::identities::{Holder, credentials};
+use crate::cluster::scenario::conditions::Trial;
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::names::PROGRAMS;
+use crate::cluster::world::hosts::clock::{WALL, sim_nanos};
+use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const LATE_MAX: u64 = 300;
 
-/// Times of the steps of one run, in milliseconds. Without any, the first authority stays.
-///
-/// First all nodes and clients trust both authorities, then all get new certificates, and then none trusts the old authority.
-#[derive(Clone, Copy, Default)]
+/// The renewals of one run. Times are in milliseconds.
+#[derive(Clone, Copy)]
 pub(super) struct Renewals {
-    pub(super) steps: Option<[u64; 3]>,
+    /// First all nodes and clients trust both authorities, then all get new certificates, and then none trusts the old one.
+    steps: Option<[u64; 3]>,
+    /// Time between two certificates of a holder, each of which lasts twice as long.
+    period: Option<u64>,
+    /// The certificates of the restricted programs expire at the first time, and are renewed at the second.
+    lapse: Option<[u64; 2]>,
 }
 
 impl Renewals {
-    /// Returns the number of steps that are done.
-    fn done(self) -> usize {
-        let now = sim_nanos() / 1_000_000;
-        self.steps.map_or(0, |steps| steps.iter().filter(|at| **at <= now).count())
+    pub(super) fn of(shape: &Shape) -> Renewals {
+        // Among faults, connections break before and after each step. Without any, each call is judged.
+        let begins = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
+        let pause = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
+        Renewals {
+            steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * pause)),
+            period: Some(u64::from(shape.certificate_seconds) / 2 * 1000).filter(|period| *period > 0),
+            lapse: shape.certificate_lapse().map(|lapse| [lapse.start * 1000, lapse.end * 1000]),
+        }
     }
 
-    /// Returns the credentials that a node or client has now.
+    pub(super) fn has_any(self) -> bool {
+        self.steps.is_some() || self.period.is_some()
+    }
+
+    /// Returns the credentials that a node or client gets now.
     pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
-        at_step(holder.into(), self.done())
+        let (holder, now) = (holder.into(), now());
+        let of = |issuer| match self.expiry(holder, now) {
+            None => credentials(holder, issuer),
+            Some(expiry) => {
+                let expiry = UNIX_EPOCH
+                    + Duration::from_secs(WALL_ORIGIN_UNIX + WALL + expiry / 1000 + holder.certificate);
+                authority(issuer).issue_named(holder.principal, cluster(), expiry).expect("a valid identity")
+            }
+        };
+        match self.steps.into_iter().flatten().filter(|at| *at <= now).count() {
+            0 => of(0),
+            1 => of(0).trusting(&credentials(holder, 1)),
+            2 => of(1).trusting(&credentials(holder, 0)),
+            _ => of(1),
+        }
     }
 
-    /// Replaces the credentials a little after each step that is still due. Never returns.
+    fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
+        let regular = (now / self.period? + 2) * self.period?;
+        let lapse = self.lapse.filter(|[_, ends]| now < *ends && holder.principal.name() == Some(PROGRAMS));
+        Some(lapse.map_or(regular, |[begins, _]| regular.min(begins)))
+    }
+
+    /// Replaces the credentials a little after each time at which they change. Never returns.
     pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
         let late = seed.stream("new certificates", 0).below(LATE_MAX);
-        for (step, at) in (1..).zip(self.steps.into_iter().flatten()).skip(self.done()) {
-            let wait = (at + late).saturating_sub(sim_nanos() / 1_000_000);
-            tokio::time::sleep(Duration::from_millis(wait)).await;
-            reloader.renew(&at_step(holder, step)).expect("they are sound");
+        loop {
+            let regular = self.period.map(|period| (now() / period + 1) * period);
+            let times =
+                self.steps.into_iter().flatten().chain(self.lapse.into_iter().flatten()).chain(regular);
+            let Some(next) = times.filter(|at| *at > now()).min() else {
+                return core::future::pending().await;
+            };
+            tokio::time::sleep(Duration::from_millis(next + late - now())).await;
+            if self.expiry(holder, now()).is_none_or(|expiry| expiry > now()) {
+                reloader.renew(&self.credentials(holder)).expect("they are sound");
+            }
         }
-        core::future::pending().await
     }
 }
 
-fn at_step(holder: Holder, step: usize) -> Credentials {
-    let (old, new) = (credentials(holder, 0), credentials(holder, 1));
-    match step {
-        0 => old,
-        1 => old.trusting(&new),
-        2 => new.trusting(&old),
-        _ => new,
-    }
+fn now() -> u64 {
+    sim_nanos() / 1_000_000
 }

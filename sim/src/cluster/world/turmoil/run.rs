@@ -109,9 +109,7 @@ where
         let (seed, shape) = (scenario.root(), scenario.shape.clone());
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
-        // All of them fall into the time with faults, so that connections break before and after each one.
-        let part = shape.faults_until / 8;
-        let renewals = Renewals { steps: shape.renews_certificates.then(|| [2 * part, 4 * part, 6 * part]) };
+        let renewals = Renewals::of(&shape);
         // A disk of atomic batches would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
         let hosts = (0..=shape.nodes).map(|_| Installation {

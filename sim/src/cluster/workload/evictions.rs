@@ -1,0 +1,124 @@
+//! An operator who evicts the holder of a lock, and checks each signal that the manual promises for that.
+//!
+//! The lease is long, so that no expiry stands in for a signal. Each round counts as one call, which must not fail on trial.
+
+use core::time::Duration;
+
+use rivven_cluster::access::{ACCESS_CHANGES, Access, DenialKind, Grant, Principal, Resource, Revocation};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{AccessError, Client, ClientError};
+use rivven_cluster::session::{Release, SessionSelector};
+use tokio::time::{sleep, timeout};
+
+use super::stage::{Actor, Phase};
+use super::tenants::holder;
+use crate::cluster::checkers::Needs;
+use crate::cluster::observe::coverage::Mark;
+
+/// Time for which a node holds the query of a guard, and before that query is sent.
+const WATCH_TIME: Duration = Duration::from_secs(6);
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Revoke,
+    Withdraw,
+    EndSession,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Operator(#[from] AccessError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("it is not true that {0}")]
+    Untrue(&'static str),
+}
+
+fn expect(is_true: bool, what: &'static str) -> Result<(), Failure> {
+    is_true.then_some(()).ok_or(Failure::Untrue(what))
+}
+
+pub(super) async fn evict(actor: Actor) {
+    let operator = actor.open(Caller::Operator);
+    let rounds = async {
+        actor.wait_until(actor.shape().faults_until).await;
+        for number in 0.. {
+            sleep(actor.millis(100, 1000)).await;
+            let ways = [Way::Revoke, Way::Withdraw, Way::EndSession];
+            let Some(way) = actor.pick(ways).filter(|_| actor.has_level(ACCESS_CHANGES)) else { continue };
+            let (holder, began) = (holder(&format!("holder-{number}.client"), 0), actor.moment().now);
+            let (client, bound) = (actor.open_as(holder), WATCH_TIME + actor.timeout());
+            let round = Round { operator: &operator, client, name: holder.principal, bound };
+            let ended = round.run(way).await.inspect(|()| actor.reach(Mark::HolderEvicted));
+            actor.report_call(
+                began,
+                Needs::Quorum,
+                ended.err().map(|failure| format!("in an eviction by {way:?}, {failure}")),
+            );
+        }
+    };
+    actor.before(Phase::Over, rounds).await;
+}
+
+struct Round<'a> {
+    operator: &'a Client,
+    client: Client,
+    /// Name of the holder, and of its lock.
+    name: Principal,
+    /// Time within which a signal must arrive.
+    bound: Duration,
+}
+
+impl Round<'_> {
+    async fn run(&self, way: Way) -> Result<(), Failure> {
+        let Round { operator, ref client, name, bound } = *self;
+        let (lock, own) = (name.to_string(), SessionSelector::Of(name));
+        let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock)];
+        operator.restrict(name, grants.clone()).await?;
+        expect(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
+        let lease = client.lease(bound * 2).await?;
+        let guard = lease.lock(&lock).await?;
+        expect(self.holds().await?, "the operator sees the lock")?;
+        let denial = match way {
+            Way::Revoke => operator.revoke(Revocation::Name(name)).await.map(|()| Some(DenialKind::Revoked)),
+            Way::Withdraw => {
+                operator.withdraw(name, grants.clone()).await.map(|()| Some(DenialKind::Permission))
+            }
+            Way::EndSession => operator.end_sessions(own, Release::AtExpiry).await.map(|_| None),
+        }?;
+        let refused = guard.set_value("late").await;
+        expect(
+            refused.is_err_and(|error| error.denial() == denial),
+            "the next command fails, with the cause",
+        )?;
+        expect(timeout(bound, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
+        let lost = guard.lease().clone();
+        drop(guard);
+        sleep(Duration::from_millis(500)).await;
+        expect(self.holds().await?, "the lock is kept for the rest of its lease")?;
+        match way {
+            Way::Revoke => operator.reinstate(Revocation::Name(name)).await?,
+            Way::Withdraw => operator.grant(name, grants).await?,
+            Way::EndSession => drop(operator.end_sessions(own, Release::UnsafeImmediate).await?),
+        }
+        let next = client.lease(bound).await?.with_timeout(bound / 2).lock(&lock).await;
+        expect(
+            next.as_ref().err() != Some(&ClientError::NotFree),
+            "the lock is released when that is possible",
+        )?;
+        expect(lost.remaining().is_none(), "a lost lock stays lost")?;
+        Ok(next?.release().await?)
+    }
+
+    async fn holds(&self) -> Result<bool, ClientError> {
+        let sessions = self.operator.sessions(SessionSelector::Of(self.name)).await?;
+        Ok(sessions.iter().flat_map(|session| &session.places).any(|place| !place.is_waiting))
+    }
+}
+
+impl Drop for Round<'_> {
+    fn drop(&mut self) {
+        self.client.close();
+    }
+}

@@ -1,0 +1,90 @@
+//! An operator who restricts the other programs, takes their access away in every way, and gives it back.
+//!
+//! Their locks, producers, consumers, watches and groups are judged by the usual rules meanwhile. On trial, they may be denied
+//! only during a suspension, which must not look like an outage.
+
+use rivven_cluster::access::{Access, Grant, Resource, Revocation};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{AccessError, Client};
+use rivven_cluster::session::{Release, SessionSelector};
+use tokio::time::sleep;
+
+use super::names::grants_of_programs;
+use super::stage::{Actor, Phase, WorkloadEvent};
+use super::tenants::programs;
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+
+/// Restricts the programs as soon as the cluster can. If the run has suspensions, it stays until the cluster has settled.
+pub(super) async fn govern(actor: Actor) {
+    let operator = actor.open(Caller::Operator);
+    actor.before(Phase::Over, restore(&actor, &operator)).await;
+    let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
+    let suspensions = async {
+        while actor.shape().suspends_access {
+            sleep(actor.millis(300, 1000)).await;
+            actor.rest(Traffic::Log).await;
+            let suspends = actor.phase() <= last_phase && actor.one_in(6);
+            if suspends {
+                actor.report(WorkloadEvent::Suspends(true));
+                if actor.call(suspend(&actor, &operator)).await.is_ok() {
+                    actor.reach(Mark::AccessSuspended);
+                }
+                sleep(actor.millis(1, 2500)).await;
+            }
+            // A restore, or a late copy of a request, can bring an earlier suspension back.
+            restore(&actor, &operator).await;
+            if suspends {
+                actor.report(WorkloadEvent::Suspends(false));
+            }
+        }
+    };
+    actor.before(Phase::Settled, suspensions).await;
+}
+
+async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
+    let (name, mut grants) = (programs().principal, grants_of_programs());
+    let resource = actor.pick([Resource::Key, Resource::Lock, Resource::Topic, Resource::Group]);
+    match actor.below(6) {
+        0 | 1 => return operator.revoke(Revocation::Name(name)).await,
+        2 => return operator.end_sessions(SessionSelector::Of(name), Release::AtExpiry).await.map(drop),
+        3 => grants.clear(),
+        4 => grants.retain(|grant| Some(grant.resource) != resource),
+        _ => {
+            for grant in &mut grants {
+                grant.access = Access::Read;
+            }
+        }
+    }
+    operator.restrict(name, grants).await
+}
+
+/// Gives the programs the grants that they need, and sometimes one that they do not.
+async fn restore(actor: &Actor, operator: &Client) {
+    let (name, needed) = (programs().principal, grants_of_programs());
+    let attempt = || async {
+        let policy = operator.policy().await?;
+        if policy.revocations().any(|it| *it == Revocation::Name(name)) {
+            operator.reinstate(Revocation::Name(name)).await?;
+        }
+        if policy.grants_of(&name) != Some(&needed) {
+            operator.restrict(name, needed.clone()).await?;
+        } else if actor.phase() <= Phase::Healed && actor.one_in(2) {
+            let spare = Grant::new(Access::Read, Resource::Custom, "spare");
+            operator.restrict(name, [&needed[..], &[spare]].concat()).await?;
+        }
+        Ok::<(), AccessError>(())
+    };
+    while attempt().await.is_err() {
+        sleep(actor.millis(50, 300)).await;
+    }
+}
+
+/// Tells the checkers of the time in which the certificates of the programs are not renewed.
+pub(super) async fn report_lapse(actor: Actor) {
+    let Some(lapse) = actor.shape().certificate_lapse() else { return };
+    for (second, begins) in [(lapse.start, true), (lapse.end, false)] {
+        actor.before(Phase::Settled, actor.wait_until(second * 1000)).await;
+        actor.report(WorkloadEvent::Suspends(begins));
+    }
+}
