@@ -142,6 +142,7 @@ fn is_change(request: &RemoteRequest) -> bool {
         RemoteRequest::Node(request) => matches!(
             request,
             NodeRequest::ChangePolicy(_)
+                | NodeRequest::EndSessions(_)
                 | NodeRequest::Enroll(
                     EnrollmentRequest::Change(_)
                         | EnrollmentRequest::Admit(_)

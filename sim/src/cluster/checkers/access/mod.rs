@@ -49,6 +49,8 @@ struct Process {
     applied: LogIndex,
     removed: BTreeSet<NodeId>,
     asked: BTreeMap<RequestId, PendingRequest>,
+    /// Why the node had to refuse each unanswered question, by caller, mailbox and tag. A later exchange may bring its answer.
+    forbidden: BTreeMap<(Principal, u64, u64), String>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,6 +58,8 @@ struct PendingRequest {
     sender: Sender,
     needs: Vec<RequiredPermission>,
     session: Option<LogIndex>,
+    /// The session of an exchange.
+    mailbox: Option<u64>,
     /// Whether it is a proposal, or a query of the state machine.
     is_in_order: bool,
     is_proposal: bool,
@@ -128,11 +132,21 @@ impl Permissions {
             return;
         }
         let mut asked = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
-        let needs = if asked.is_in_order { &[][..] } else { &asked.needs };
+        let needs = if asked.is_in_order || asked.mailbox.is_some() { &[][..] } else { &asked.needs };
         asked.objection = match is_removed {
             true => (*request != Request::Members).then(|| format!("{} is removed", sender.principal)),
             false => self.objection(commit, &sender, needs),
         };
+        if let Some(mailbox) = asked.mailbox {
+            for ((tag, ..), need) in questions(request).into_iter().zip(&asked.needs) {
+                let objection = self.objection(commit, &sender, core::slice::from_ref(need));
+                let forbidden = &mut self.nodes.entry(node).or_default().forbidden;
+                match objection {
+                    Some(why) => forbidden.insert((sender.principal, mailbox, tag), why),
+                    None => forbidden.remove(&(sender.principal, mailbox, tag)),
+                };
+            }
+        }
         self.nodes.entry(node).or_default().asked.insert(*id, asked);
     }
 
@@ -143,6 +157,13 @@ impl Permissions {
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
         let (commit, Some(asked)) = (process.commit, process.asked.remove(id)) else { return Ok(()) };
+        let mut of_question = None;
+        if let Some((mailbox, exchanged)) = asked.mailbox.zip(reply.exchanged()) {
+            for (tag, result) in &exchanged.answers {
+                let objection = process.forbidden.remove(&(asked.sender.principal, mailbox, *tag));
+                of_question = of_question.or(objection.filter(|_| has_passed(result)));
+            }
+        }
         let fail =
             |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));
         // The programs also send what is malformed, and what only a later release understands.
@@ -157,7 +178,7 @@ impl Permissions {
         }
         let of_records =
             has_records(reply).then(|| self.objection(commit, &asked.sender, &[READS])).flatten();
-        if let Some(why) = of_records.or_else(|| asked.objection.clone()) {
+        if let Some(why) = of_records.or(of_question).or_else(|| asked.objection.clone()) {
             return fail(why);
         }
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
@@ -258,6 +279,7 @@ impl PendingRequest {
             sender,
             needs,
             session,
+            mailbox: request.exchange().map(|exchange| exchange.session),
             is_in_order,
             is_proposal,
             objection: None,
@@ -277,14 +299,16 @@ fn results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> 
 /// Returns whether a request has passed the checks. Tenants write only what is invalid, so that they change no topic.
 fn is_success(reply: &Reply) -> bool {
     match (results(reply), reply) {
-        (Some(results), _) => {
-            results.iter().any(|it| matches!(it, Ok(_) | Err(PartitionRequestError::Malformed(_))))
-        }
+        (Some(results), _) => results.iter().any(has_passed),
         (None, Reply::Ordered { answer, .. }) => {
             !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)))
         }
         (None, _) => !matches!(reply, Reply::Rejected(_) | Reply::Unknown | Reply::Expired),
     }
+}
+
+fn has_passed(result: &Result<Answer, PartitionRequestError>) -> bool {
+    matches!(result, Ok(_) | Err(PartitionRequestError::Malformed(_)))
 }
 
 fn has_records(reply: &Reply) -> bool {
