@@ -347,7 +347,7 @@ impl Call {
 }
 
 /// Prefixes the reason for a failure with the node's address, unless the reason already starts with it.
-pub(super) fn reason_at(address: &PeerName, why: &str) -> String {
+pub(crate) fn reason_at(address: &PeerName, why: &str) -> String {
     let has_address = why.strip_prefix(address.as_str()).is_some_and(|rest| rest.starts_with([' ', ':']));
     if has_address { why.to_owned() } else { format!("{address}: {why}") }
 }

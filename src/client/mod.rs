@@ -45,6 +45,8 @@ mod session;
 mod stamps;
 mod watch;
 
+#[cfg(feature = "quic-base")]
+pub(crate) use self::call::reason_at;
 pub use self::group::{GroupMember, GroupRecords, GroupSettings};
 pub use self::outcome::{Answered, ClientError, Committed};
 pub use self::partition_call::PartitionError;

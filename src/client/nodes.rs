@@ -100,7 +100,7 @@ impl Nodes {
     }
 
     /// Returns the number of addresses.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.addresses.len()
     }
 

@@ -24,8 +24,6 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// Minimum time left for a retry. With less, the answer would arrive too late, and a batch that every leader has
 /// rejected would be reported as possibly written.
 const LEAST: Duration = Duration::from_millis(100);
-/// Number of attempts at a leader that has other CAs than the client. It may be about to load a new one.
-const REFUSALS_MAX: u32 = 4;
 
 /// The reason why a request to the leader of a partition failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -58,8 +56,6 @@ pub struct PartitionCall {
     /// Minimum time left for the next attempt.
     least: Duration,
     began: Instant,
-    /// Number of attempts that have failed because of a certificate.
-    refusals: u32,
 }
 
 impl PartitionCall {
@@ -85,7 +81,6 @@ impl PartitionCall {
             until,
             least: Duration::ZERO,
             began: Instant::ORIGIN,
-            refusals: 0,
         }
     }
 
@@ -132,6 +127,12 @@ impl PartitionCall {
         self.attempts.failed(error.to_string(), false);
     }
 
+    /// Returns the outcome if most nodes refuse the client's certificate, like the leader.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn denied(&self, denial: ClientError) -> Unanswered {
+        self.over(Unanswered::Failed(denial.into()))
+    }
+
     /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.
     ///
     /// Returns the final error, or `None` if the client should retry after a backoff.
@@ -171,8 +172,8 @@ impl PartitionCall {
             Err(Failure::Refused(why)) => {
                 let refusal = self.attempts.refusal.insert(super::call::reason_at(address, &why));
                 let error = ClientError::refused(refusal);
-                self.refusals += 1;
-                if error.denial() != Some(DenialKind::Untrusted) || self.refusals >= REFUSALS_MAX {
+                // Otherwise the fault may be the leader's own, and another one takes over.
+                if error.denial() == Some(DenialKind::Revoked) {
                     return Some(Err(self.over(failed(error))));
                 }
                 (why, false)

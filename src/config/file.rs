@@ -314,7 +314,9 @@ async fn sign(client: Client, folder: PathBuf) {
                 .await;
         let error = match &read {
             Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
-                Err(error @ TokenError::Credentials(_)) => Some(error.to_string()),
+                Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
+                    Some(error.to_string())
+                }
                 // After any other failure, the joining node reports what it is waiting for.
                 signed => {
                     for node in signed.unwrap_or_default() {

@@ -24,7 +24,7 @@ use crate::node::Caller;
 use crate::node::protocol::request::NodeRequest;
 use crate::quic::{
     Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings, Visibility,
-    write_file,
+    read_without_keys, write_file,
 };
 use crate::storage::backup::check_restored;
 
@@ -222,7 +222,8 @@ impl NodeFolder {
             self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
             // A CA that is mounted read-only stays unmarked.
             let _ = FOUNDED.append_to(&keys.join("ca.pem"));
-            self.write("ca.pem", fs::read(keys.join("ca.pem"))?).map(|()| token)
+            self.write("ca.pem", read_without_keys(&keys.join("ca.pem")).map_err(io::Error::other)?)
+                .map(|()| token)
         };
         let token = write().map_err(|error| self.failed(error))?;
         write_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
@@ -264,6 +265,12 @@ impl NodeFolder {
         if keys.join("ca.key").exists() {
             return Err(self.occupied(format!(
                 "has {AUTHORITY}/ca.key, but no ca.pem next to it: add it, or move the key away"
+            )));
+        }
+        // Any other certificate is what an interrupted `init` has left.
+        if keys.join("ca.pem").is_symlink() || Authority::is_foreign(&keys.join("ca.pem")) {
+            return Err(self.occupied(format!(
+                "has {AUTHORITY}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
             )));
         }
         fs::create_dir_all(&keys).map_err(|error| self.failed(error))?;

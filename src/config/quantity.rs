@@ -63,7 +63,8 @@ fn parse_millis(text: &str, default: u64) -> Result<u64, QuantityError> {
     while !rest.is_empty() {
         let (term, after) = Term::split(rest).ok_or(QuantityError::Duration)?;
         let factor = match term.unit.to_ascii_lowercase().as_str() {
-            "" if sum.is_none() && after.is_empty() => default,
+            // In `36.000`, the dot may separate thousands.
+            "" if sum.is_none() && after.is_empty() && term.fraction.is_empty() => default,
             "ms" | "msec" | "millisecond" | "milliseconds" => 1,
             "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
             // Many programs read `M` as months.
@@ -176,7 +177,8 @@ impl Visitor<'_> for ScalarVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Scalar, E> {
-        Ok(Scalar::Text(number.to_string()))
+        // This keeps the dot of a whole number.
+        Ok(Scalar::Text(format!("{number:?}")))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Scalar, E> {
@@ -198,7 +200,7 @@ mod tests {
             ["1y", "2w", "90D", "90days"].map(seconds),
             [365, 14, 90, 90].map(|days| Ok(days * 86_400))
         );
-        for text in ["", "h", "-1", "1h30", "1 000", "1,5h", "6M", "6 months", "1e3"] {
+        for text in ["", "h", "-1", "1h30", "1 000", "36.000", "1,5h", "6M", "6 months", "1e3"] {
             assert_eq!(seconds(text), Err(QuantityError::Duration), "{text}");
         }
         for text in

@@ -21,7 +21,9 @@ use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
-use crate::quic::{Authority, CredentialFiles, Credentials, Identity, SharedSettings, system_entropy};
+use crate::quic::{
+    Authority, CredentialFiles, Credentials, Identity, SharedSettings, read_without_keys, system_entropy,
+};
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
 
 /// Name of the configuration file while the data is being restored.
@@ -225,9 +227,6 @@ impl NodeFolder {
     fn write_credentials(&self, owner: &Owner, sources: &Sources, text: &str) -> Result<(), FolderError> {
         let from = &sources.authority;
         let (authority, failed) = (Authority::read(from)?, |error| self.failed(error));
-        let [certificate, key] = ["ca.pem", "ca.key"].map(|name| fs::read(from.join(name)));
-        let (certificate, key) = (certificate.map_err(failed)?, key.map_err(failed)?);
-        let trust = fs::read(&sources.trust).map_err(failed)?;
         let earlier = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
@@ -245,11 +244,23 @@ impl NodeFolder {
             keep(FILE).map_err(failed)?;
         }
         fs::create_dir_all(self.path().join(AUTHORITY)).map_err(failed)?;
-        let files = [("authority/ca.key", &key), ("authority/ca.pem", &certificate), ("ca.pem", &trust)];
-        for (name, content) in files {
-            if fs::read(self.path().join(name)).ok().as_ref() != Some(content) {
-                keep(name).and_then(|()| self.write(name, content)).map_err(failed)?;
+        let files = [
+            ("authority/ca.key", from.join("ca.key")),
+            ("authority/ca.pem", from.join("ca.pem")),
+            ("ca.pem", sources.trust.clone()),
+        ];
+        for (name, source) in files {
+            let (path, whole) = (self.path().join(name), fs::read(&source).map_err(failed)?);
+            let content = if name.ends_with(".key") { whole.clone() } else { read_without_keys(&source)? };
+            if fs::read(&path).is_ok_and(|found| found == whole || found == content) {
+                continue;
             }
+            keep(name).map_err(failed)?;
+            // The target is another CA, which others may still use.
+            if name.starts_with(AUTHORITY) && path.is_symlink() {
+                fs::remove_file(&path).map_err(failed)?;
+            }
+            self.write(name, content).map_err(failed)?;
         }
         for (name, caller) in
             [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]

@@ -444,7 +444,7 @@ fn scrub_rate_of_a_file_is_a_setting_of_its_node() {
 fn times_take_units_and_do_not_overflow() {
     let with_units = PUBLISHED.replace("ms: 1000", "ms: 1s").replace("ms: 150", "ms: 0.15 s");
     assert_eq!(parse(&with_units).unwrap(), parse(PUBLISHED).unwrap());
-    for wrong in ["99999999999y", "1M", "0.5ms", "-1"] {
+    for wrong in ["99999999999y", "1M", "0.5ms", "500.000", "-1"] {
         assert_eq!(error_of("ms: 1000", &format!("ms: {wrong}")).line, Some(11), "{wrong}");
     }
 }

@@ -111,7 +111,7 @@ pub use self::tls::token::{JoinToken, MalformedToken};
 #[cfg(feature = "config-base")]
 pub(crate) use self::tls::{
     authority::generate_key,
-    credentials::{certificates_in_pem, read_pem, unreadable, unwritable},
+    credentials::{certificates_in_pem, read_pem, read_without_keys, unreadable, unwritable},
     files::{Visibility, write_file},
 };
 #[cfg(feature = "config-base")]

@@ -6,13 +6,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rivven_cluster::config::{ClientFile, NodeFile};
+use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
-use rivven_cluster::quic::{
-    Client, ClientConfig, CredentialFiles, Credentials, Environment, OnlineBackupError,
-};
+use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
@@ -209,9 +207,11 @@ impl Options {
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
         {
-            let ClientFile { addresses, credentials, lineage, .. } = ClientFile::read(path)?;
-            let client =
-                self.open(&credentials, if members.is_empty() { addresses } else { members.to_vec() })?;
+            let ClientFile { addresses, lineage, .. } = ClientFile::read(path)?;
+            let client = self.open(
+                CredentialFiles::single(path),
+                if members.is_empty() { addresses } else { members.to_vec() },
+            )?;
             if let Some(lineage) = lineage {
                 client.expect_lineage(lineage);
             }
@@ -226,22 +226,21 @@ impl Options {
         }
         if !members.is_empty() && !config.exists() {
             let files = CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key };
-            return self.open(&files.read()?, members.to_vec());
+            return self.open(files, members.to_vec());
         }
         let node = NodeFile::read(config)?;
-        let credentials = file::files_of(&holder, &node.runnable.tls).read()?;
+        let files = file::files_of(&holder, &node.runnable.tls);
         let client =
-            self.open(&credentials, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
+            self.open(files, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
         node.direct(&client);
         Ok(client)
     }
 
-    fn open(&self, credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, Failure> {
-        Ok(Client::open(
-            &Environment::for_client()?,
-            credentials,
-            ClientConfig { addresses, timeout: self.timeout },
-        )?)
+    fn open(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
+        let (credentials, config) = (files.read()?, ClientConfig { addresses, timeout: self.timeout });
+        let client = Client::open(&Environment::for_client()?, &credentials, config)?;
+        tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        Ok(client)
     }
 
     fn of_node(&self, out: Option<&Path>) -> Result<Report, Failure> {

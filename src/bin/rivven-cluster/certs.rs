@@ -1,6 +1,7 @@
 //! `certs`: creates the CA and the certificates of a cluster in one directory.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rivven_cluster::id::{ClusterName, NodeId};
@@ -77,6 +78,14 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
     };
     let [certificate, key] = ["pem", "key"].map(|extension| options.out.join(name).with_extension(extension));
     credentials.write(&certificate, &key)?;
+    note_readable_key(&key);
     println!("created {} and {}, for {identity}", certificate.display(), key.display());
     Ok(())
+}
+
+/// Warns if a key was written into a file that everyone may read.
+pub fn note_readable_key(path: &Path) {
+    if path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
+        eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
+    }
 }

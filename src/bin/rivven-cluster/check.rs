@@ -75,8 +75,10 @@ fn tiny_sizes(file: &NodeFile) -> Vec<String> {
         ("partitioning.scrub_bytes_per_s", file.scrub_rate.unwrap_or_default()),
     ];
     let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
-    tiny.map(|(key, bytes)| format!("{key} is only {bytes} bytes; write `{bytes}MiB` if you mean that"))
-        .collect()
+    tiny.map(|(key, bytes)| {
+        format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
+    })
+    .collect()
 }
 
 /// Describes the times in milliseconds that were probably meant as seconds.

@@ -468,6 +468,11 @@ impl Sessions {
         self.owners.owner_of(ticket.session).is_some_and(|owner| !stamp.may_use(Some(owner)))
     }
 
+    /// Returns whether a session is open, and the log has not recorded its owner.
+    pub(crate) fn lacks_owner(&self, session: LogIndex) -> bool {
+        self.open.get(&session).is_some() && self.owners.owner_of(session).is_none()
+    }
+
     /// Applies the log entry at `at` with the semantics of feature level 1.
     ///
     /// Calls `execute` if the entry has a new command for the state machine, or `order` if it has a metadata command.
@@ -547,6 +552,7 @@ impl Sessions {
         let allowed = self.owners.admit(ticket.session, stamp, !command.is_empty(), level);
         match (allowed, session.answers.last_key_value()) {
             (Use::Nothing, _) => return Applied::Expired,
+            (Use::Extension, _) if ticket.number == Ticket::END => return Applied::Expired,
             (Use::Claim, Some((last, _))) => session.forget_below(last.saturating_add(1)),
             (Use::Claim | Use::Extension | Use::Full, _) => {}
         }

@@ -8,7 +8,7 @@ use super::authority::{Rank, check_sender};
 use crate::application::access::{Access, Denial, Grant, Permissions, Policy, Resource, Sender};
 use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
-use crate::cluster_state::session::{Proposal, Stamp};
+use crate::cluster_state::session::{Proposal, Stamp, Ticket};
 use crate::node::context::Context;
 use crate::node::protocol::request::{Direction, Submitted};
 use crate::node::{Caller, Rejection, Reply};
@@ -51,6 +51,15 @@ impl Submitted {
             {
                 let (caller, session) = (sender.principal, ticket.session);
                 return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
+            }
+            (Proposal::Once { ticket: Ticket { session, number: Ticket::END, .. }, .. }, Some(_))
+                if cx.cluster_state.session_table().lacks_owner(*session) =>
+            {
+                return Err(Denial::new(format!(
+                    "session {session} has no owner, because it was opened below feature level 5, so a restricted client cannot \
+                     end it; let it expire, or ask an operator for `session end {session}`"
+                ))
+                .into());
             }
             // The authorizer would read the command as an earlier version than the one that applies it.
             (Proposal::Once { command, .. } | Proposal::Command(command), Some(_))

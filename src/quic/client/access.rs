@@ -56,11 +56,11 @@ impl Client {
 
     /// Returns whether a member has had a request with this name or certificate since it started, or the name has a session.
     ///
-    /// Use it to detect a misspelt name. Members that are down, or run a release before 0.1.4, have seen nothing.
+    /// Use it to detect a misspelt name. Members that are down have seen nothing.
     ///
     /// # Errors
     ///
-    /// Fails if no node can be reached.
+    /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on one before 0.1.4.
     pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
         let mut asked = JoinSet::new();
         for address in
@@ -70,16 +70,19 @@ impl Client {
                 (self.with_timeout(MEMBER_TIMEOUT), NodeRequest::Access(AccessQuery::HasSeen(subject)));
             asked.spawn(async move { client.request(&address, request.into()).await });
         }
+        let mut result = Ok(false);
         while let Some(answered) = asked.join_next().await {
             match answered {
                 Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
-                Ok(Ok(reply)) if matches!(reply.node_answer(), Some(AccessAnswer::HasSeen(true))) => {
-                    return Ok(true);
-                }
+                Ok(Ok(reply @ Reply::Answer { .. })) => match reply.node_answer() {
+                    Some(AccessAnswer::HasSeen(true)) => return Ok(true),
+                    Some(_) => {}
+                    None => result = Err(outdated()),
+                },
                 Ok(_) | Err(_) => {}
             }
         }
-        Ok(false)
+        result
     }
 
     /// Returns the answer to a question, with the index that the node had applied.
@@ -89,7 +92,6 @@ impl Client {
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.carry_out(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        let outdated = || ClientError::NotUpgraded("it needs release 0.1.4 on all nodes".to_owned());
         Ok((applied, reply.node_answer().ok_or_else(outdated)?))
     }
 
@@ -182,4 +184,8 @@ impl Client {
             other => Err(ClientError::unexpected(&other).into()),
         }
     }
+}
+
+fn outdated() -> ClientError {
+    ClientError::NotUpgraded("it needs release 0.1.4 on all nodes".to_owned())
 }

@@ -5,6 +5,7 @@
 //! A node that refuses the client's certificate is dialled once a second. Requests wait for that dial, and do not fail with
 //! the earlier refusal. So each denial is current, and a caller that retries at once does not spin.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -17,7 +18,7 @@ use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, PeerName};
 use crate::base::primitives::lock;
-use crate::client::Failure;
+use crate::client::{ClientError, Failure, reason_at};
 use crate::node::{Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::connection::endpoint::Endpoint;
@@ -27,6 +28,8 @@ use crate::quic::{CertificateReloader, Credentials};
 
 /// Reason for the failure of an attempt of a closed client.
 pub(super) const CLOSED: &str = "the client was closed";
+/// Time for which a refusal still counts after the next dial has become due.
+const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
@@ -159,6 +162,17 @@ impl Connections {
             self.check_current(generation).await?;
         }
         stream
+    }
+
+    /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
+    pub(super) fn denial(&self, nodes: usize) -> Option<ClientError> {
+        let (now, generation) = (Instant::now(), self.generation.get());
+        let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
+            let (dials_at, error) = slot.try_lock().ok()?.refusal(generation, now)?;
+            (now < dials_at + REFUSAL_GRACE).then(|| reason_at(address, &error.reason))
+        };
+        let refusals: Vec<String> = lock(&self.node_connections).iter().filter_map(refusal).collect();
+        refusals.first().filter(|_| refusals.len() * 2 > nodes).map(|reason| ClientError::refused(reason))
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.

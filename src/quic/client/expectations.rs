@@ -59,9 +59,8 @@ impl Expectations {
         connection.ok_or(failure)
     }
 
-    /// Checks the lineage of a node before it gets any other request. A node that does not know its own yet passes.
+    /// Checks that a node serves a new connection, and has the expected lineage. A node that does not know its own yet passes.
     pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let Some(expected) = self.lineage else { return Ok(()) };
         let found = match timeout(DIAL_TIMEOUT, stream.ask(NodeRequest::Lineage.into())).await {
             Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
                 return Err(rejection.to_string().into());
@@ -71,6 +70,7 @@ impl Expectations {
             Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(reason.into()),
             Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),
         };
+        let Some(expected) = self.lineage else { return Ok(()) };
         let Some(found) = found.filter(|found| !found.continues(&expected)) else { return Ok(()) };
         let reason = format!(
             "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client's files have \

@@ -270,6 +270,11 @@ impl LeaderRequest {
                 refusal => refusal,
             };
         }
+        if matches!(outcome, Err(Failure::Refused(_)))
+            && let Some(denial) = target.partitions.client().denial()
+        {
+            return self.continue_with(target, cluster, Some(Err(self.call.denied(denial))));
+        }
         let is_answer = outcome.is_ok();
         let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
         self.is_refused |= is_answer && result.is_none();

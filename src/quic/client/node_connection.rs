@@ -136,7 +136,7 @@ impl Dialer {
         slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
         let generation = self.endpoint.generation.get();
-        let (node, stream) = self.connect().await.inspect_err(|error| {
+        let (node, stream) = self.connect(false).await.inspect_err(|error| {
             slot.last_dial = Some(LastDial { ended: Instant::now(), generation, error: Some(error.clone()) });
         })?;
         self.install(slot, node, stream.clone());
@@ -162,7 +162,7 @@ impl Dialer {
     /// Opens the successor of a connection, which stays in use until then.
     async fn replace(self, slot: Weak<Slot>) {
         let (node, stream) = loop {
-            match self.connect().await {
+            match self.connect(true).await {
                 Ok(connected) => break connected,
                 Err(_) => sleep(rotation::RETRY_PAUSE).await,
             }
@@ -172,7 +172,7 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self) -> Result<(NodeId, RequestStream), DialError> {
+    async fn connect(&self, is_successor: bool) -> Result<(NodeId, RequestStream), DialError> {
         let Dialer { endpoint, address, cluster, expectations } = self;
         let generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster).await?;
@@ -187,7 +187,10 @@ impl Dialer {
             .admit(&connection)
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
         let stream = RequestStream::open(connection, trusted, generation).await?;
-        expectations.check(&stream).await?;
+        // A node can still refuse a connection whose handshake has completed on this side.
+        if is_successor || expectations.lineage.is_some() {
+            expectations.check(&stream).await?;
+        }
         Ok((node, stream))
     }
 }

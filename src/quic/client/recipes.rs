@@ -324,7 +324,10 @@ impl Lease {
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut taken = QueueKeyGuard { lease: self.clone(), place, is_released: false };
         let continues = async {
-            let token = session.execute(&taken.place.entry(value)).await?.at;
+            let entered = session.execute(&taken.place.entry(value)).await;
+            // A denied command has written no key.
+            taken.is_released = entered.as_ref().is_err_and(|error| error.denial().is_some());
+            let token = entered?.at;
             taken.place.entered(token);
             session.follow(&mut taken.place, self.patience()).await?;
             Ok::<LogIndex, ClientError>(token)

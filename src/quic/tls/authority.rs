@@ -16,7 +16,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::credentials::{
-    is_self_signed, read_certificates, read_keys, read_pem, unreadable, unwritable, write_pair,
+    is_self_signed, read_certificates, read_keys, read_without_keys, unreadable, unwritable, write_pair,
 };
 use super::identity::names_of;
 use super::issuer::{Issuer, IssuerError, names_as_issuer};
@@ -77,7 +77,7 @@ pub struct Authority {
     keys: Keys,
     issuer: Issuer,
     /// The text of `ca.pem`, which may have other CAs, too.
-    certificate_pem: String,
+    certificate_pem: Vec<u8>,
 }
 
 /// Latest expiry that is written into a certificate, since 1970. X.509 ends with the year 9999.
@@ -120,7 +120,7 @@ impl Authority {
         params.serial_number = Some(serial_number(key.public_key_raw()));
         let certificate = params.self_signed(&key)?;
         let issuer = Issuer { key: private_key(&key), chain: vec![certificate.der().clone()] };
-        Ok(Authority { keys, issuer, certificate_pem: certificate.pem() })
+        Ok(Authority { keys, issuer, certificate_pem: certificate.pem().into_bytes() })
     }
 
     /// Reads a CA from `ca.pem` and `ca.key` in `dir`.
@@ -136,7 +136,7 @@ impl Authority {
         let issuer = Issuer::new(key, certificates).map_err(|error| {
             unreadable(if matches!(error, IssuerError::Key) { &key_path } else { &path }, error.to_string())
         })?;
-        let certificate_pem = String::from_utf8_lossy(&read_pem(&path)?).into_owned();
+        let certificate_pem = read_without_keys(&path)?;
         Ok(Authority { keys: Keys::System, issuer, certificate_pem })
     }
 
@@ -149,9 +149,13 @@ impl Authority {
     /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the CA.
     #[must_use]
     pub fn name(&self) -> Option<String> {
-        let subject = webpki::anchor_from_trusted_cert(&self.issuer.chain[0]).ok()?.subject.to_vec();
-        let begins = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
-        String::from_utf8(subject[begins + COMMON_NAME.len()..].to_vec()).ok()
+        generated_name(&self.issuer.chain[0])
+    }
+
+    /// Returns whether a file has a certificate that another tool has created.
+    #[cfg(feature = "config-base")]
+    pub(crate) fn is_foreign(path: &Path) -> bool {
+        read_certificates(path).is_ok_and(|all| all.iter().any(|it| generated_name(it).is_none()))
     }
 
     /// Makes `ca.key` in `dir` readable only by its owner (mode 0600 on Unix).
@@ -258,7 +262,7 @@ impl Authority {
     /// Returns the hash with which join tokens pin this CA.
     #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn hash(&self) -> AuthorityHash {
-        authority_hash(&self.issuer.chain[0]).unwrap_or_default()
+        authority_hash(self.issuer.top()).unwrap_or_default()
     }
 
     /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
@@ -306,6 +310,12 @@ impl Authority {
         params.serial_number = Some(serial_number(key.der_bytes()));
         self.issuer.sign(params, key, root)
     }
+}
+
+fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
+    let begins = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
+    String::from_utf8(subject[begins + COMMON_NAME.len()..].to_vec()).ok()
 }
 
 fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {

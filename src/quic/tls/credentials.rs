@@ -2,6 +2,7 @@
 //!
 //! Any CA can issue them. The certificate file may also contain intermediate certificates, in any order.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::files::{Draft, Visibility, write_file};
 use super::identity::holder_of;
+use super::issuer::names_as_issuer;
 use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
 use crate::base::redact::{redact, redact_path};
@@ -110,7 +112,7 @@ impl Credentials {
             return write_file(key, self.to_pem().as_bytes(), Visibility::Owner)
                 .map_err(|error| unwritable(key, &error));
         }
-        write_pair(certificate, &certificates_in_pem(&self.chain), key, &self.key)
+        write_pair(certificate, certificates_in_pem(&self.chain), key, &self.key)
     }
 
     pub(in crate::quic) fn new(
@@ -175,12 +177,12 @@ impl Credentials {
 /// Writes certificates and their key. If one of the files cannot be prepared, neither changes.
 pub(super) fn write_pair(
     path: &Path,
-    certificates: &str,
+    certificates: impl AsRef<[u8]>,
     key_path: &Path,
     key: &PrivateKeyDer<'_>,
 ) -> Result<(), CredentialsError> {
     let key = key_in_pem(key);
-    let first = Draft::prepare(path, certificates.as_bytes(), Visibility::Everyone)
+    let first = Draft::prepare(path, certificates.as_ref(), Visibility::Everyone)
         .map_err(|error| unwritable(path, &error))?;
     let second = Draft::prepare(key_path, key.as_bytes(), Visibility::Owner)
         .map_err(|error| unwritable(key_path, &error))?;
@@ -220,9 +222,16 @@ impl CertificateId {
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be read, or has no such certificate.
+    /// Fails if the file cannot be read, or has no such certificate, or several with different keys.
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
         let (_, _, Sender { principal, certificate }) = read_chain(path, path)?;
+        let holders = read_certificates(path)?.into_iter().filter(|it| !is_authority(it));
+        let ids: BTreeSet<_> =
+            holders.filter_map(|it| Some(holder_of(&it).ok()?.1.certificate?.to_string())).collect();
+        if ids.len() > 1 {
+            let ids = Vec::from_iter(ids).join(", ");
+            return Err(unreadable(path, format!("it has several certificates; name each by its ID: {ids}")));
+        }
         Ok((certificate.expect("it was read from a certificate"), principal))
     }
 }
@@ -259,9 +268,8 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
         || x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-pub(super) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
-    x509_parser::parse_x509_certificate(certificate)
-        .is_ok_and(|(_, parsed)| parsed.subject() == parsed.issuer())
+pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+    names_as_issuer(certificate, certificate)
 }
 
 /// Returns when a certificate expires, in seconds since 1970.
@@ -284,6 +292,14 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
     let separator = if text.contains(&b'\n') { b'\n' } else { b'\r' };
     Ok(text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n'))
+}
+
+/// Reads a PEM file for a copy that everyone may read. Only one with a private key changes.
+pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+    if String::from_utf8_lossy(&read_pem(path)?).contains("PRIVATE KEY") {
+        return Ok(certificates_in_pem(read_certificates(path)?).into_bytes());
+    }
+    fs::read(path).map_err(|error| unreadable(path, error.to_string()))
 }
 
 /// Reads all certificates of a file, of which there is at least one.

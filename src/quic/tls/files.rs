@@ -113,9 +113,11 @@ mod system {
 
     use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
 
-    /// Returns whether a file has hard links or an access control list, which a new file would lack.
+    /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
     pub(super) fn is_shared(path: &Path, found: &Metadata) -> bool {
-        found.nlink() > 1 || has_access_list(path)
+        let is_descriptor =
+            ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        is_descriptor || found.nlink() > 1 || has_access_list(path)
     }
 
     #[cfg(target_os = "linux")]

@@ -123,8 +123,10 @@ impl Issuer {
         let serves = params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth);
         for usage in [KeyUsage::client_auth()].into_iter().chain(serves.then(KeyUsage::server_auth)) {
             verify(&chain, root, usage).map_err(|error| {
+                // The details are raw bytes.
+                let error: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
-                    "peers would reject the certificate ({error}); check the name constraints, path lengths and usages of \
+                    "peers would reject the certificate ({error}); check the name constraints, path lengths, usages and algorithms of \
                      the CAs, and that ca.pem has the whole chain"
                 ))
             })?;

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use rivven_cluster::access::Revocation;
+use rivven_cluster::kv::Range;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Client, ClientError, Credentials};
 use rivven_cluster::testing::TestCluster;
 use tokio::time::Instant;
 
-use crate::quic::harness::{authority, builder, client_of, issue, prepare, start};
+use crate::quic::harness::{authority, builder, client_of, issue, poll, prepare, start};
 use crate::quic::stranger::issue_expired;
 use crate::support::node;
 
@@ -60,6 +62,19 @@ async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
     let first = client(&cluster, &credentials);
     first.put("key", "value").await.expect("there is a place");
     is_turned_away(&client(&cluster, &credentials), "serves 2 clients at most").await;
+
+    // At the limit, a renewal still replaces the connection.
+    let renewed = issue(cluster.authority(), "test", Caller::Client);
+    first.certificate_reloader().renew(&renewed).expect("sound credentials");
+    let operator = client(&cluster, &issue(cluster.authority(), "test", Caller::Operator));
+    let certificate = Revocation::Certificate(renewed.sender().certificate.expect("an ID"));
+    let mut watch = first.watch(Range::key("idle"), None).await.expect("a watch");
+    let _draining = tokio::spawn(async move { watch.next().await });
+    let is_used = async || {
+        first.put("key", "value").await.expect("it keeps its place");
+        operator.has_seen(certificate).await
+    };
+    poll(is_used, |is_used| *is_used == Ok(true)).await;
 }
 
 #[tokio::test]

@@ -206,7 +206,7 @@ impl Coordination {
         let Some((ticket, command)) = command_in(entry) else {
             return self.leases.open(index, entry, self.level);
         };
-        if ticket.is_some_and(|ticket| !self.leases.admits(entry, ticket.session, command, self.level)) {
+        if ticket.is_some_and(|ticket| !self.leases.admits(entry, &ticket, command, self.level)) {
             return;
         }
         let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));

@@ -131,8 +131,9 @@ impl Leases {
     }
 
     /// Checks whether the caller of an entry may use a session. Otherwise the entry at most extends it.
-    pub fn admits(&mut self, entry: &[u8], session: LogIndex, command: &[u8], level: u16) -> bool {
-        let Some(open) = self.open.get_mut(&session).filter(|open| open.ends > self.time && !open.is_ended)
+    pub fn admits(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
+        let Some(open) =
+            self.open.get_mut(&ticket.session).filter(|open| open.ends > self.time && !open.is_ended)
         else {
             return false;
         };
@@ -144,6 +145,7 @@ impl Leases {
             }
             None if level < ACCESS_CHANGES => return !is_restricted,
             None if !is_restricted => open.owner = Some(caller),
+            None if command.is_empty() && ticket.number == Ticket::END => return false,
             None if command.is_empty() => {
                 open.ends = self.time + open.lifetime;
                 return false;

@@ -31,6 +31,8 @@ enum Failure {
     Operator(#[from] AccessError),
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error("the next command does not fail with the cause, but with {0:?}")]
+    NextCommand(Result<(), ClientError>),
     #[error("it is not true that {0}")]
     Untrue(&'static str),
 }
@@ -87,11 +89,10 @@ impl Round<'_> {
             }
             Way::EndSession => operator.end_sessions(own, Release::AtExpiry).await.map(|_| None),
         }?;
-        let refused = guard.set_value("late").await;
-        expect(
-            refused.is_err_and(|error| error.denial() == denial),
-            "the next command fails, with the cause",
-        )?;
+        match guard.set_value("late").await {
+            Err(error) if error.denial() == denial => {}
+            other => return Err(Failure::NextCommand(other)),
+        }
         expect(timeout(bound, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
         let lost = guard.lease().clone();
         drop(guard);

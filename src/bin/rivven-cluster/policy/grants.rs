@@ -59,16 +59,16 @@ fn slip(grants: &[Grant]) -> Option<String> {
         "matches only the empty name; is a variable unset?"
     } else if name.is_empty() {
         "matches everything, because its prefix is empty"
-    } else if name.contains(',') {
-        "is one grant with a comma, and probably matches nothing; repeat the option for each grant"
+    } else if name.contains(',') || name.split(' ').skip(1).any(|rest| parse(Access::Read, rest).is_ok()) {
+        "is a single grant, and probably matches nothing; repeat the option for each grant"
     } else if name.contains('*') {
         "probably matches nothing: `*` is an ordinary character, and a prefix needs no wildcard"
     } else if name.trim() != name
         || name.contains(|it: char| it.is_control() || "\u{feff}\u{200b}".contains(it))
     {
         "has white space at an end or an invisible character, and probably matches nothing"
-    } else if name.starts_with(is_quote) || name.starts_with('$') {
-        "begins with a quote or a variable, and probably matches nothing"
+    } else if name.starts_with(is_quote) || name.starts_with(['$', '=', ':']) || name.contains("${") {
+        "has a stray quote, separator or variable, and probably matches nothing"
     } else if is_of_topics && !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
@@ -96,9 +96,20 @@ mod tests {
     #[test]
     fn grant_that_matches_nothing_or_everything_gets_a_note() {
         let has_note = |text| slip(&parse(Access::Write, text).unwrap().0).is_some();
-        for text in
-            ["key:", "key=", "all:a/", "topic:a,b", "key: a", "key:a\r", "key:a*", "key:'a'", "key=a/"]
-        {
+        for text in [
+            "key:",
+            "key=",
+            "all:a/",
+            "topic:a,b",
+            "key: a",
+            "key:a\r",
+            "key:a*",
+            "key:'a'",
+            "key=a/",
+            "key:a key:b",
+            "key:a/${X}",
+            "key==a",
+        ] {
             assert!(has_note(text), "{text}");
         }
         for text in ["key:shop/", "all:a-", "topic=orders", "key:a=b", "key=a:b", "lock:nightly job"] {

@@ -14,6 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::grants::listed;
 use crate::access::{Access, Cluster};
+use crate::certs::note_readable_key;
 use crate::output::Failure;
 use crate::values;
 
@@ -33,7 +34,7 @@ pub struct Issuance {
     /// Directory that contains ca.pem and ca.key. The default is that of the node.
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
-    /// Addresses at which the holder reaches the nodes, separated by commas. The default is those that --config knows.
+    /// Addresses at which the holder reaches the nodes, separated by commas. The default is those of the replaced file, and those that --config knows.
     #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',')]
     addresses: Vec<PeerName>,
 }
@@ -66,9 +67,7 @@ impl Issuance {
         if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
-        if path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
-            eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
-        }
+        note_readable_key(&path);
         Ok(())
     }
 
@@ -102,16 +101,22 @@ impl Issuance {
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         // Reading a pipe would block.
         let has_content = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
-        let previous =
-            has_content.then(|| ClientFile::read(&path).ok()).flatten().map(|file| file.credentials.sender());
+        let earlier = has_content.then(|| ClientFile::read(&path).ok()).flatten();
+        let previous = earlier.as_ref().map(|file| file.credentials.sender());
         if has_content && previous.is_none_or(|holder| holder.principal != name) {
             return Err(Failure(format!(
-                "{} exists, and is not a file of {name}; choose another one with --out",
+                "{} exists, and is not a file of {name} from `access issue`; choose another one with --out",
                 path.display()
             )));
         }
-        let addresses = if self.addresses.is_empty() { &cluster.addresses } else { &self.addresses };
-        let mut file = ClientFile::new(addresses.clone(), credentials.clone());
+        let mut addresses = self.addresses.clone();
+        if addresses.is_empty() {
+            addresses = earlier.map(|file| file.addresses).unwrap_or_default();
+            let new: Vec<_> =
+                cluster.addresses.iter().filter(|it| !addresses.contains(it)).cloned().collect();
+            addresses.extend(new);
+        }
+        let mut file = ClientFile::new(addresses, credentials.clone());
         file.lineage = cluster.lineage;
         file.write(&path)?;
         Ok((path, previous.and_then(|holder| holder.certificate)))
@@ -157,8 +162,9 @@ async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String
         Caller::Operator => "full access, including the members, the policy and backups",
         Caller::Node(_) => "full access, as a node",
     };
-    let unconfirmed =
-        format!("unconfirmed, because the cluster has not answered; by default, {unrestricted}");
+    let unconfirmed = format!(
+        "unconfirmed, because no node of 0.1.4 or later has answered; unless `access list` says otherwise, {unrestricted}"
+    );
     let Ok(client) = cluster.open(credentials, TIMEOUT) else { return unconfirmed };
     let grants = client.own_grants().await;
     client.close();

@@ -249,7 +249,7 @@ async fn report(client: &Client, name: &Principal) -> Result<Policy, Failure> {
 async fn note_unseen(client: &Client, subject: Revocation) {
     let is_role =
         [Caller::Client, Caller::Operator].iter().any(|role| subject == Revocation::Name((*role).into()));
-    if is_role || client.has_seen(subject).await == Ok(true) {
+    if is_role {
         return;
     }
     let advice = match subject {
@@ -258,7 +258,13 @@ async fn note_unseen(client: &Client, subject: Revocation) {
         }
         Revocation::Name(_) | _ => "check its spelling",
     };
-    eprintln!("note: the running nodes have never seen {subject} since they started; {advice}");
+    match client.has_seen(subject).await {
+        Ok(true) => {}
+        Ok(false) => {
+            eprintln!("note: the running nodes have never seen {subject} since they started; {advice}")
+        }
+        Err(error) => eprintln!("note: cannot tell whether {subject} is in use: {error}"),
+    }
 }
 
 fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {

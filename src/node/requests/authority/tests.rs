@@ -227,7 +227,7 @@ fn extensions() -> Rows {
         NodeRequest::Access(AccessQuery::OwnGrants) => NodeRequest::Access(AccessQuery::OwnGrants), CLIENTS;
         NodeRequest::Access(AccessQuery::TopicNames(_)) => NodeRequest::Access(AccessQuery::TopicNames(Vec::new())), CLIENTS;
         NodeRequest::Access(AccessQuery::Sessions(..)) => NodeRequest::Access(AccessQuery::Sessions(SessionSelector::All, index)), OPERATORS;
-        NodeRequest::Access(AccessQuery::HasSeen(_)) => NodeRequest::Access(AccessQuery::HasSeen(access::Revocation::Name(Caller::Client.into()))), OPERATORS;
+        NodeRequest::Access(AccessQuery::HasSeen(_)) => NodeRequest::Access(AccessQuery::HasSeen(Revocation::Name(Caller::Client.into()))), OPERATORS;
         NodeRequest::Access(AccessQuery::TokenAuthorities) => NodeRequest::Access(AccessQuery::TokenAuthorities), OPERATORS;
     };
     let orders = kinds! { EnrollmentRequest, |order| Request::from(NodeRequest::Enroll(order));

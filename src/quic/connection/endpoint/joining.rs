@@ -22,6 +22,7 @@ use super::{
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
+use crate::quic::tls::credentials::is_self_signed;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};
@@ -71,9 +72,12 @@ impl Endpoint {
         self.source().0.crypto.secure_random.fill(bytes)
     }
 
-    /// Returns the hash of the authority that has signed the certificate of this endpoint.
+    /// Returns the hash of the authority above the certificate of this endpoint.
+    ///
+    /// A root comes first, so that a token outlives an intermediate CA.
     pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
         let (TlsSettings { crypto, wall, .. }, mut credentials) = self.source();
+        credentials.authorities.sort_by_key(|authority| !is_self_signed(authority));
         let own = core::mem::take(&mut credentials.authorities).into_iter().find(|authority| {
             credentials.authorities = vec![authority.clone()];
             check_chain(&crypto, &*wall, &credentials).is_ok()

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rivven_cluster::ClientError;
 use rivven_cluster::access::DenialKind;
 use rivven_cluster::kv::Range;
 use serde_json::Value;
@@ -34,6 +35,10 @@ async fn client_learns_why_it_has_no_access_and_resumes_when_that_returns() {
         assert_eq!(error.denial(), Some(kind), "{take}: {error}");
         timeout(MINUTE, guard.lost()).await.expect("the holder learns of its loss");
         drop(guard);
+        for _ in 0..6 {
+            let brief = client.with_timeout(Duration::from_millis(400)).get("shop/missed").await;
+            assert_eq!(brief.as_ref().map_err(ClientError::denial), Err(Some(kind)), "{take}: {brief:?}");
+        }
         site.allows("node", "kv put shop/missed yes");
         site.allows("node", give);
         assert_eq!(watch.next().await.expect("the watch resumes").changes[0].key, "shop/missed");

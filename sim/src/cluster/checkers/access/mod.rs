@@ -15,7 +15,7 @@ use rivven_cluster::partition::metadata::{Command, Refusal};
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
 use rivven_cluster::raft::{BIRTH, Content};
-use rivven_cluster::session::{Proposal, caller_in, command_in};
+use rivven_cluster::session::{Proposal, Ticket, caller_in, command_in};
 
 use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
@@ -58,6 +58,8 @@ struct PendingRequest {
     sender: Sender,
     needs: Vec<RequiredPermission>,
     session: Option<LogIndex>,
+    /// Whether it ends that session. A restricted client cannot end one without an owner.
+    ends_session: bool,
     /// The session of an exchange.
     mailbox: Option<u64>,
     /// Whether it is a proposal, or a query of the state machine.
@@ -169,6 +171,7 @@ impl Permissions {
         // The programs also send what is malformed, and what only a later release understands.
         if matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"))
             && asked.sender.principal.name() == Some(PROGRAMS)
+            && !(asked.ends_session && asked.session.is_some_and(|id| !self.owners.contains_key(&id)))
             && !self.may_be_suspended(asked.applied, &asked.sender.principal)
         {
             return fail("the client has the permission".to_owned());
@@ -279,6 +282,7 @@ impl PendingRequest {
             sender,
             needs,
             session,
+            ends_session: matches!(request, Request::Propose(Proposal::Once { ticket, .. }) if ticket.number == Ticket::END),
             mailbox: request.exchange().map(|exchange| exchange.session),
             is_in_order,
             is_proposal,
