@@ -198,10 +198,10 @@ impl Call {
                 if let Rejection::Denied(reason) = &rejection
                     && DenialKind::of(reason) == DenialKind::Revoked
                 {
-                    self.refusals.refused(address, rejection.clone().into(), nodes.count());
+                    self.refusals.refused(address, rejection.clone().into(), nodes);
                     (reason.clone(), false)
                 } else {
-                    self.refusals.accepted(address);
+                    self.refusals.accepted(address, nodes);
                     return self.rejected(now, rejection, address, nodes);
                 }
             }
@@ -228,7 +228,7 @@ impl Call {
             }
             Err(Failure::Refused(refused)) => {
                 let refusal = self.attempts.refusal.insert(reason_at(address, &refused));
-                self.refusals.refused(address, ClientError::refused(refusal), nodes.count());
+                self.refusals.refused(address, ClientError::refused(refusal), nodes);
                 (refused, false)
             }
         };

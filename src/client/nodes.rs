@@ -32,6 +32,8 @@ pub struct Nodes {
     addresses: Vec<PeerName>,
     /// Number of configured addresses.
     configured: usize,
+    /// Addresses of the members, once they are known.
+    members: Vec<PeerName>,
     /// Node in the process of the client.
     own: Option<PeerName>,
     /// Time from which that node gets queries again, after it could not answer one.
@@ -55,6 +57,7 @@ impl Nodes {
         Nodes {
             addresses,
             configured,
+            members: Vec::new(),
             own: None,
             own_after,
             preferred: None,
@@ -69,7 +72,8 @@ impl Nodes {
     /// [`Call`](super::Call) does this with each answer to [`Request::Members`](crate::node::Request::Members).
     pub fn set_members(&mut self, members: &Members) {
         self.addresses.truncate(self.configured);
-        for address in members.members.iter().filter_map(|member| member.address.as_ref()) {
+        self.members = members.members.iter().filter_map(|member| member.address.clone()).collect();
+        for address in &self.members {
             if !self.addresses.contains(address) {
                 self.addresses.push(address.clone());
             }
@@ -100,8 +104,15 @@ impl Nodes {
     }
 
     /// Returns the number of addresses.
-    pub(crate) fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.addresses.len()
+    }
+
+    /// Returns whether something holds for most addresses, or for those of most members. Configured ones may be out of date.
+    pub(crate) fn are_most(&self, holds: impl Fn(&PeerName) -> bool) -> bool {
+        [&self.addresses, &self.members]
+            .iter()
+            .any(|all| all.iter().filter(|it| holds(it)).count() * 2 > all.len())
     }
 
     /// Returns the preferred node, or the next one that did not fail a short time ago, or else the next one.

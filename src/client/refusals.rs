@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::nodes::Nodes;
 use super::outcome::ClientError;
 use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
@@ -25,19 +26,26 @@ pub(super) struct Refusals {
     attempts: usize,
     /// Number of addresses that the client knows.
     nodes: usize,
+    /// Whether most nodes refuse.
+    is_majority: bool,
 }
 
 impl Refusals {
-    pub(super) fn refused(&mut self, address: &PeerName, error: ClientError, nodes: usize) {
-        self.verdicts.insert(address.clone(), Verdict::Refuses);
+    pub(super) fn refused(&mut self, address: &PeerName, error: ClientError, nodes: &Nodes) {
+        self.record(address, Verdict::Refuses, nodes);
         self.last = Some(error);
         self.attempts += 1;
-        self.nodes = nodes;
     }
 
     /// Records that a node has rejected the request for another reason.
-    pub(super) fn accepted(&mut self, address: &PeerName) {
-        self.verdicts.insert(address.clone(), Verdict::Accepts);
+    pub(super) fn accepted(&mut self, address: &PeerName, nodes: &Nodes) {
+        self.record(address, Verdict::Accepts, nodes);
+    }
+
+    fn record(&mut self, address: &PeerName, verdict: Verdict, nodes: &Nodes) {
+        self.verdicts.insert(address.clone(), verdict);
+        self.nodes = nodes.count();
+        self.is_majority = nodes.are_most(|address| self.verdicts.get(address) == Some(&Verdict::Refuses));
     }
 
     pub(super) fn unreached(&mut self, address: &PeerName) {
@@ -47,22 +55,15 @@ impl Refusals {
     /// Returns the error of the request if it ends now, and is denied.
     pub(super) fn denial(&self) -> Option<&ClientError> {
         let is_undisputed = |error: &ClientError| {
-            error.denial() == Some(DenialKind::Revoked) && self.count(Verdict::Accepts) == 0
+            error.denial() == Some(DenialKind::Revoked)
+                && self.verdicts.values().all(|it| *it != Verdict::Accepts)
         };
-        self.last.as_ref().filter(|error| self.is_majority() || is_undisputed(error))
+        self.last.as_ref().filter(|error| self.is_majority || is_undisputed(error))
     }
 
     /// Returns whether the request is denied, and each node has had its turn.
     pub(super) fn are_final(&self) -> bool {
         self.denial().is_some()
-            && (self.attempts >= self.nodes || (self.is_majority() && self.verdicts.len() >= self.nodes))
-    }
-
-    fn is_majority(&self) -> bool {
-        self.count(Verdict::Refuses) * 2 > self.nodes
-    }
-
-    fn count(&self, verdict: Verdict) -> usize {
-        self.verdicts.values().filter(|it| **it == verdict).count()
+            && (self.attempts >= self.nodes || (self.is_majority && self.verdicts.len() >= self.nodes))
     }
 }

@@ -170,12 +170,13 @@ fn budget_of_one_gib_gives_the_defaults_of_the_library() {
 #[test]
 fn sizes_can_have_units() {
     let with = |size: &str| parse(&PUBLISHED.replace("  raft:", &format!("  memory_bytes: {size}\n  raft:")));
-    for (size, bytes) in [("256MiB", "268435456"), ("'256 Mi'", "268435456"), ("300mb", "300000000")] {
+    for (size, bytes) in [("256MiB", "268435456"), ("'256 Mi'", "268435456"), ("0.3gb", "300000000")] {
         assert_eq!(with(size).unwrap().limits, with(bytes).unwrap().limits, "{size}");
     }
-    for wrong in ["1.5GiB", "-1", "2 bicycles", "99999999999TiB"] {
-        assert!(with(wrong).unwrap_err().to_string().contains("a whole number of bytes or units"), "{wrong}");
+    for wrong in ["500.000", "-1", "2 bicycles"] {
+        assert!(with(wrong).unwrap_err().to_string().contains("a whole number"), "{wrong}");
     }
+    assert!(with("99999999999TiB").unwrap_err().to_string().contains("too large"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, Record};
+use super::{ClusterTime, Record, Termination};
 use crate::application::access;
 use crate::application::state_machine::{Hashes, RulesInForce};
 use crate::base::codec;
@@ -49,12 +49,21 @@ pub(crate) enum ControlEntry {
     /// Gives the cluster a lineage, with this ID unless it has one. Needs feature level 6.
     BeginLineage(ClusterId),
     /// An operator ends sessions. Needs feature level [`ACCESS_CHANGES`](access::ACCESS_CHANGES).
-    EndSessions(super::Termination),
+    EndSessions(Termination),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Reserved {}
+
+impl Termination {
+    /// Decodes a log entry of this kind.
+    #[must_use]
+    pub fn in_entry(entry: &[u8]) -> Option<Termination> {
+        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
+        Some(termination)
+    }
+}
 
 impl ControlEntry {
     /// Encodes the entry that a leader appends at `time`.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, ControlEntry, Sessions};
+use super::{ClusterTime, Sessions};
 use crate::application::access::Principal;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
@@ -46,15 +46,6 @@ pub struct Termination {
     pub sessions: Vec<LogIndex>,
     /// When they leave the table.
     pub release: Release,
-}
-
-impl Termination {
-    /// Decodes a log entry of this kind.
-    #[must_use]
-    pub fn in_entry(entry: &[u8]) -> Option<Termination> {
-        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
-        Some(termination)
-    }
 }
 
 /// A part of the session table.

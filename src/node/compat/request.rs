@@ -35,7 +35,7 @@ impl From<Request> for RemoteRequest {
 
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
-        // The server, the audit log and the choice of a mailbox go by the direction alone, so it must fit the questions.
+        // The server and the audit log go by the direction alone, so it must fit the questions.
         let mut questions = exchange.questions.iter();
         let is_misplaced =
             questions.any(|(_, it)| it.question.is_of_producer() != (direction == Direction::Write));

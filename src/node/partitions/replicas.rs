@@ -22,8 +22,8 @@ use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::request::{Direction, NodeReply};
-use crate::node::requests::permissions::{check_records, fingerprint, mailbox};
+use crate::node::protocol::request::NodeReply;
+use crate::node::requests::permissions::{check_records, mailbox, may_still_read};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Output, Partitioning, Rejection, Reply};
@@ -31,7 +31,7 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange, bytes_of};
+use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
 use crate::partition::replicas::traffic::{Action, Traffic};
 use crate::raft;
@@ -63,19 +63,17 @@ pub(in crate::node) struct ReplicaHost {
     readers: Readers,
 }
 
-/// The sender of each request that may wait for records, and its fingerprint when the request was checked.
+/// The sender of each request that may wait for records, whose access can end meanwhile.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Readers(BTreeMap<RequestId, (Arc<Sender>, u64)>);
+struct Readers {
+    exchanges: BTreeMap<RequestId, Arc<Sender>>,
+    single: BTreeMap<RequestId, (Arc<Sender>, PartitionId)>,
+}
 
 impl Readers {
-    fn note(&mut self, cx: &Context, id: RequestId, sender: Arc<Sender>) {
-        let fingerprint = fingerprint(cx, &sender, 0);
-        self.0.insert(id, (sender, fingerprint));
-    }
-
-    /// Forgets a request that is answered. Returns whether the access of its sender has changed while it waited.
-    fn has_changed(&mut self, cx: &Context, id: RequestId) -> bool {
-        self.0.remove(&id).is_some_and(|(sender, before)| fingerprint(cx, &sender, 0) != before)
+    /// Forgets a single request that is answered. Returns whether its sender has lost its access while it waited.
+    fn has_lost_access(&mut self, cx: &Context, id: RequestId) -> bool {
+        self.single.remove(&id).is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition))
     }
 }
 
@@ -172,7 +170,7 @@ impl ReplicaHost {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
                 Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
-                Wanted::Reply { request, .. } if self.readers.has_changed(cx, request) => {
+                Wanted::Reply { request, .. } if self.readers.has_lost_access(cx, request) => {
                     cx.refuse_request(request, Rejection::Busy);
                 }
                 Wanted::Reply { request, answer } => answer_ask(cx, request, answer),
@@ -252,7 +250,7 @@ impl ReplicaHost {
         match &mut self.replicas {
             Some(replicas) if replicas.replica(partition).is_some() => {
                 if access == Access::Read {
-                    self.readers.note(cx, id, sender);
+                    self.readers.single.insert(id, (sender, partition));
                 }
                 replicas.handle_ask(now, id, (partition, epoch), ask);
             }
@@ -271,7 +269,6 @@ impl ReplicaHost {
         cx: &mut Context,
         id: RequestId,
         sender: Arc<Sender>,
-        direction: Direction,
         mut exchange: Exchange,
     ) {
         let Some(replicas) = &mut self.replicas else {
@@ -280,13 +277,13 @@ impl ReplicaHost {
         if cx.raft.is_none() {
             return cx.refuse_request(id, Rejection::NotFormed);
         }
-        exchange.session = mailbox(cx, &sender, direction, exchange.session);
+        exchange.session = mailbox(cx, &sender, exchange.session);
         let check = |it: &Addressed| {
             let access = if it.question.is_write() { Access::Write } else { Access::Read };
             check_records(cx, &sender, access, it.partition)
         };
         if replicas.handle_exchange(cx.now, id, exchange, check) {
-            self.readers.note(cx, id, sender);
+            self.readers.exchanges.insert(id, sender);
         } else {
             cx.refuse_request(id, Rejection::Busy);
         }
@@ -433,10 +430,10 @@ fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, Partit
 
 /// Replicas -> callers: sends the replies to exchanges. The budget for settling has already limited their bytes.
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Readers) {
-    while let Some((id, exchanged)) = replicas.poll_exchanged() {
-        let is_withheld =
-            readers.has_changed(cx, id) && exchanged.answers.iter().any(|(_, it)| bytes_of(it) > 0);
-        let reply = if is_withheld { cx.unknown() } else { cx.node_reply(&NodeReply::Exchanged(&exchanged)) };
-        cx.reply(id, reply);
+    while let Some((id, exchanged)) = replicas.poll_exchanged(|id, partition| {
+        readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
+    }) {
+        readers.exchanges.remove(&id);
+        cx.reply(id, cx.node_reply(&NodeReply::Exchanged(&exchanged)));
     }
 }

@@ -10,7 +10,7 @@ use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
 use crate::cluster_state::session::{Proposal, Stamp, Ticket};
 use crate::node::context::Context;
-use crate::node::protocol::request::{Direction, Submitted};
+use crate::node::protocol::request::Submitted;
 use crate::node::{Caller, Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
@@ -150,28 +150,15 @@ pub(in crate::node) fn check_records(
     allowed.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
 }
 
-/// Returns a number that changes with the access of a sender, and that no client can predict. It is 0 for full access.
-pub(in crate::node) fn fingerprint(cx: &Context, sender: &Sender, session: u64) -> u64 {
-    let grants: Option<&[Grant]> = match check_sender(cx, sender, Rank::Client) {
-        Ok(()) => grants_of(cx, &cx.access.policy, sender),
-        Err(_) => Some(&[]),
-    };
-    grants.map_or(0, |grants| keyed_hash(cx, session, &(sender.principal, grants)))
+/// Returns whether a sender may get the records for which it has waited.
+pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: PartitionId) -> bool {
+    check_sender(cx, sender, Rank::Client).is_ok()
+        && check_records(cx, sender, Access::Read, partition).is_ok()
 }
 
-/// Returns the mailbox for a session of exchanges. A restricted client cannot reach that of another name.
-///
-/// A consumer gets a new one when its access changes, because the old one may hold records. That of a producer holds only
-/// the results of its writes, which it must learn whatever becomes of its grants.
-pub(in crate::node) fn mailbox(cx: &Context, sender: &Sender, direction: Direction, session: u64) -> u64 {
-    match direction {
-        Direction::Read => session ^ fingerprint(cx, sender, session),
-        Direction::Write => keyed_hash(cx, session, &sender.principal),
-    }
-}
-
-fn keyed_hash(cx: &Context, session: u64, value: &impl serde::Serialize) -> u64 {
+/// Returns the mailbox for a session of exchanges. No client can reach that of another name.
+pub(in crate::node) fn mailbox(cx: &Context, sender: &Sender, session: u64) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
-    hasher.write(&codec::encode(value));
-    hasher.finish() | 1
+    hasher.write(&codec::encode(&sender.principal));
+    hasher.finish()
 }

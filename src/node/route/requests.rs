@@ -65,8 +65,8 @@ impl<S: StateMachine> Node<S> {
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_ask(cx, id, sender, partition, epoch, request)
             }
-            RemoteRequest::Exchange(direction, exchange) => {
-                state.replica_host.handle_exchange(cx, id, sender, direction, exchange)
+            RemoteRequest::Exchange(_, exchange) => {
+                state.replica_host.handle_exchange(cx, id, sender, exchange)
             }
             RemoteRequest::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),

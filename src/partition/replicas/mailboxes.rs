@@ -22,8 +22,8 @@ const OPEN_MAX: usize = 65_536;
 /// Bit that sets the IDs of questions apart from those of a driver's requests.
 const QUESTION_BIT: u64 = 1 << 63;
 
-/// Answers, with the tags of their questions.
-pub(crate) type Answers = Vec<(u64, Result<Answer, PartitionRequestError>)>;
+/// An answer, with the tag and the partition of its question.
+type Tagged = (u64, PartitionId, Result<Answer, PartitionRequestError>);
 
 /// The mailboxes of all sessions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -36,7 +36,7 @@ pub(super) struct Mailboxes {
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that may have a read to admit, or a reply to send.
     changed: BTreeSet<u64>,
-    replies: VecDeque<(RequestId, MailboxId, Answers)>,
+    replies: VecDeque<(RequestId, MailboxId, Vec<Tagged>)>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -44,7 +44,7 @@ struct Mailbox {
     id: MailboxId,
     /// Exchanges that wait for answers, the oldest first.
     polls: VecDeque<Poll>,
-    ready: VecDeque<(u64, Result<Answer, PartitionRequestError>)>,
+    ready: VecDeque<Tagged>,
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
     reserved: usize,
@@ -97,14 +97,14 @@ impl Mailbox {
         is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
     }
 
-    fn take(&mut self, most: usize) -> Answers {
+    fn take(&mut self, most: usize) -> Vec<Tagged> {
         let (mut answers, mut bytes) = (Vec::new(), 0);
         while bytes < most
             && answers.len() < questions_max()
-            && let Some((tag, answer)) = self.ready.pop_front()
+            && let Some((tag, partition, answer)) = self.ready.pop_front()
         {
             bytes += bytes_of(&answer);
-            answers.push((tag, answer));
+            answers.push((tag, partition, answer));
         }
         self.ready_bytes -= bytes;
         answers
@@ -202,7 +202,7 @@ impl Mailboxes {
         mailbox.queued.charge(asked.partition, bytes.saturating_sub(asked.expected));
         mailbox.queued.refund(asked.partition, asked.expected.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
-        mailbox.ready.push_back((asked.tag, answer));
+        mailbox.ready.push_back((asked.tag, asked.partition, answer));
         None
     }
 
@@ -303,7 +303,7 @@ impl Mailboxes {
     }
 
     /// Takes the next reply.
-    pub(super) fn poll(&mut self) -> Option<(RequestId, MailboxId, Answers)> {
+    pub(super) fn poll(&mut self) -> Option<(RequestId, MailboxId, Vec<Tagged>)> {
         self.replies.pop_front()
     }
 

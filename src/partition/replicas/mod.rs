@@ -571,8 +571,17 @@ impl Replicas {
     }
 
     /// Takes the next reply to an exchange.
-    pub(crate) fn poll_exchanged(&mut self) -> Option<(RequestId, Exchanged)> {
+    ///
+    /// Records that its caller may no longer read are withheld. It asks again, and is then told why.
+    pub(crate) fn poll_exchanged(
+        &mut self,
+        may_read: impl Fn(RequestId, PartitionId) -> bool,
+    ) -> Option<(RequestId, Exchanged)> {
         let (request, mailbox, answers) = self.mailboxes.poll()?;
+        let answers = Vec::from_iter(answers.into_iter().map(|(tag, partition, answer)| {
+            let is_withheld = exchange::bytes_of(&answer) > 0 && !may_read(request, partition);
+            (tag, if is_withheld { Err(PartitionRequestError::Busy) } else { answer })
+        }));
         Some((request, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The client keeps one [connection](super::node_connection) to each node that it uses.
 //!
-//! A node that refuses the client's certificate is dialled once a second. Requests wait for that dial, and do not fail with
-//! the earlier refusal. So each denial is current, and a caller that retries at once does not spin.
+//! A node that refuses the client's certificate is dialled once a second. Requests wait for that dial, and fail with
+//! the earlier refusal only if their timeout ends first. So a caller that retries at once does not spin.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, PeerName};
 use crate::base::primitives::lock;
-use crate::client::{ClientError, Failure, reason_at};
+use crate::client::{ClientError, Failure, Nodes, reason_at};
 use crate::node::{Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::connection::endpoint::Endpoint;
@@ -165,14 +165,17 @@ impl Connections {
     }
 
     /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
-    pub(super) fn denial(&self, nodes: usize) -> Option<ClientError> {
+    pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
         let (now, generation) = (Instant::now(), self.generation.get());
         let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
             let (dials_at, error) = slot.try_lock().ok()?.refusal(generation, now)?;
-            (now < dials_at + REFUSAL_GRACE).then(|| reason_at(address, &error.reason))
+            (now < dials_at + REFUSAL_GRACE).then(|| (address.clone(), error.reason))
         };
-        let refusals: Vec<String> = lock(&self.node_connections).iter().filter_map(refusal).collect();
-        refusals.first().filter(|_| refusals.len() * 2 > nodes).map(|reason| ClientError::refused(reason))
+        let refusals: BTreeMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
+        let (address, reason) = refusals.first_key_value()?;
+        nodes
+            .are_most(|it| refusals.contains_key(it))
+            .then(|| ClientError::refused(&reason_at(address, reason)))
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.

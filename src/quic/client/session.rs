@@ -68,8 +68,6 @@ pub struct ClientSession {
     numbers: Arc<Mutex<Numbers>>,
     /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
     turn: Arc<AsyncMutex<()>>,
-    /// Held by the denied release that is retried, so that all of them together make one attempt in each pause.
-    retry_turn: Arc<AsyncMutex<()>>,
     /// Notified when a command has completed.
     freed: Arc<Notify>,
     /// Whether the commands of this clone release something, so that a draining client still sends them.
@@ -122,7 +120,6 @@ impl ClientSession {
         let session = ClientSession { ending: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
-                let _turn = session.retry_turn.lock().await;
                 if session.time().is_long_over(session.client.now())
                     || session.try_release(&held).await.is_ok()
                 {
@@ -354,17 +351,8 @@ impl Client {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
                 let (client, numbers) = (self.clone(), Arc::new(Mutex::new(numbers)));
-                let (turn, retry_turn, freed) = Default::default();
-                Ok(ClientSession {
-                    ending: None,
-                    client,
-                    id,
-                    numbers,
-                    turn,
-                    retry_turn,
-                    freed,
-                    is_releasing: false,
-                })
+                let (turn, freed) = Default::default();
+                Ok(ClientSession { ending: None, client, id, numbers, turn, freed, is_releasing: false })
             }
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
             (other, _) => Err(ClientError::unexpected(&other)),

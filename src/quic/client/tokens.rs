@@ -38,7 +38,7 @@ pub enum TokenError {
     Credentials(#[from] CredentialsError),
     /// This joining node needs a certificate from the CA of its token, and the given one is neither that CA nor issued by it.
     #[error(
-        "node {0} waits for a certificate, but its token is for another CA: sign with that one, or create a new token"
+        "node {0} waits for a certificate, but its token is for another CA: sign with that one, or run `member cancel {0}` and create a new token"
     )]
     OtherAuthority(NodeId),
 }

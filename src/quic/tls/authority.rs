@@ -16,10 +16,11 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::credentials::{
-    is_self_signed, read_certificates, read_keys, read_without_keys, unreadable, unwritable, write_pair,
+    is_self_signed, names_as_issuer, read_certificates, read_keys, read_without_keys, unreadable, unwritable,
+    write_pair,
 };
 use super::identity::names_of;
-use super::issuer::{Issuer, IssuerError, names_as_issuer};
+use super::issuer::{Issuer, IssuerError};
 use super::token::authority_hash;
 use crate::application::access::Principal;
 use crate::base::id::{ClusterName, NodeId};
@@ -152,10 +153,11 @@ impl Authority {
         generated_name(&self.issuer.chain[0])
     }
 
-    /// Returns whether a file has a certificate that another tool has created.
+    /// Returns whether a file has any content but the certificates of generated CAs.
     #[cfg(feature = "config-base")]
     pub(crate) fn is_foreign(path: &Path) -> bool {
-        read_certificates(path).is_ok_and(|all| all.iter().any(|it| generated_name(it).is_none()))
+        path.metadata().is_ok_and(|found| found.len() > 0)
+            && !read_certificates(path).is_ok_and(|all| all.iter().all(|it| generated_name(it).is_some()))
     }
 
     /// Makes `ca.key` in `dir` readable only by its owner (mode 0600 on Unix).

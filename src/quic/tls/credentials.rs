@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::X509Certificate;
 
 use super::files::{Draft, Visibility, write_file};
 use super::identity::holder_of;
-use super::issuer::names_as_issuer;
 use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
 use crate::base::redact::{redact, redact_path};
@@ -163,7 +164,8 @@ impl Credentials {
                 distinct.push(certificate.clone());
             }
         }
-        certificates_in_pem(&distinct) + &key_in_pem(&self.key)
+        let sections = distinct.iter().map(|certificate| certificates_in_pem([certificate]));
+        Vec::from_iter(sections.chain([key_in_pem(&self.key)])).join("\n")
     }
 
     /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
@@ -270,6 +272,23 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
 
 pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     names_as_issuer(certificate, certificate)
+}
+
+/// Returns whether a certificate has the name of another as its issuer, and also the ID of its key if both have one.
+pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
+    let Some((certificate, other)) = parse(certificate).zip(parse(other)) else { return false };
+    let wanted = certificate.iter_extensions().find_map(|extension| {
+        let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
+        id.key_identifier.as_ref()
+    });
+    let is_other_key = other.iter_extensions().any(|extension| {
+        matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id) if wanted.is_some_and(|it| it != id))
+    });
+    certificate.issuer().as_raw() == other.subject().as_raw() && !is_other_key
+}
+
+pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
 }
 
 /// Returns when a certificate expires, in seconds since 1970.

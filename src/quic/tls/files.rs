@@ -34,6 +34,8 @@ pub(super) struct Draft<'a> {
 enum Way {
     Rename(NamedTempFile),
     InPlace(File),
+    /// Opening it by its name would lose its offset.
+    StandardOutput,
 }
 
 impl<'a> Draft<'a> {
@@ -44,8 +46,9 @@ impl<'a> Draft<'a> {
         };
         let target = resolve(path);
         let in_place = || File::options().write(true).open(path).map(Way::InPlace);
-        let way = if existing.as_ref().is_some_and(|found| !found.is_file() || system::is_shared(path, found))
-        {
+        let way = if ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path) {
+            Way::StandardOutput
+        } else if existing.as_ref().is_some_and(|found| !found.is_file() || system::is_shared(path, found)) {
             in_place()?
         } else {
             match write_beside(&target, content, existing.as_ref(), visibility) {
@@ -58,6 +61,7 @@ impl<'a> Draft<'a> {
 
     pub(super) fn publish(self) -> io::Result<()> {
         let mut file = match self.way {
+            Way::StandardOutput => return io::stdout().write_all(self.content),
             Way::InPlace(file) => file,
             Way::Rename(file) => match file.persist(&self.target) {
                 Ok(_) => return system::sync_directory(directory_of(&self.target)),
@@ -115,8 +119,7 @@ mod system {
 
     /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
     pub(super) fn is_shared(path: &Path, found: &Metadata) -> bool {
-        let is_descriptor =
-            ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
         is_descriptor || found.nlink() > 1 || has_access_list(path)
     }
 

@@ -11,10 +11,9 @@ use rustls::SignatureScheme;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::Signer;
 use webpki::{EndEntityCert, KeyUsage};
-use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::X509Certificate;
 
-use super::credentials::{CredentialsError, expiry, is_for_key, is_self_signed};
+use super::credentials::{CredentialsError, expiry, is_for_key, is_self_signed, names_as_issuer, parse};
 use super::provider::crypto_provider;
 
 /// The signatures that all peers can verify.
@@ -151,23 +150,6 @@ fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static Signa
     let key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
     let mut all = ALGORITHMS.iter().chain(FURTHER_ALGORITHMS);
     all.find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, *algorithm)))
-}
-
-/// Returns whether a certificate has the name of another as its issuer, and also the ID of its key if both have one.
-pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
-    let Some((certificate, other)) = parse(certificate).zip(parse(other)) else { return false };
-    let wanted = certificate.iter_extensions().find_map(|extension| {
-        let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
-        id.key_identifier.as_ref()
-    });
-    let is_other_key = other.iter_extensions().any(|extension| {
-        matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id) if wanted.is_some_and(|it| it != id))
-    });
-    certificate.issuer().as_raw() == other.subject().as_raw() && !is_other_key
-}
-
-fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
-    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
 }
 
 /// Splits a DER sequence into its encoded elements.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_cluster::access::Revocation;
+use rivven_cluster::access::{DenialKind, Revocation};
 use rivven_cluster::kv::Range;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Client, ClientError, Credentials};
@@ -35,7 +35,8 @@ async fn a_client_with_an_expired_certificate_fails_at_once() {
     let expired = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("it is one");
     assert!(expired.verify().is_err());
     let began = Instant::now();
-    is_turned_away(&client(&cluster, &expired), "our certificate has expired").await;
+    let error = client(&cluster, &expired).put("key", "value").await.expect_err("it has expired");
+    assert_eq!(error.denial(), Some(DenialKind::Expired), "{error}");
     assert!(began.elapsed() < PATIENCE, "it does not ask again and again");
 }
 

@@ -452,7 +452,7 @@ mod tests {
         assert_eq!(seconds("1d"), Some(86_400));
         assert_eq!(duration("0"), Ok(Duration::ZERO), "to wait for no time makes sense");
         assert_eq!(
-            ["", "s", "0s", "25h", "2d", "-1s", "1.5s", "99999999999999999999s"].map(seconds),
+            ["", "s", "0s", "25h", "2d", "-1s", "0.5s", "99999999999999999999s"].map(seconds),
             [None; 8]
         );
     }

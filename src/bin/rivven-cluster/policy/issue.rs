@@ -101,17 +101,24 @@ impl Issuance {
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         // Reading a pipe would block.
         let has_content = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+        let has_content = has_content && !is_standard_output(&path);
         let earlier = has_content.then(|| ClientFile::read(&path).ok()).flatten();
+        let earlier = earlier.filter(|file| file.credentials.identity() == credentials.identity());
         let previous = earlier.as_ref().map(|file| file.credentials.sender());
         if has_content && previous.is_none_or(|holder| holder.principal != name) {
             return Err(Failure(format!(
-                "{} exists, and is not a file of {name} from `access issue`; choose another one with --out",
+                "{} exists, and is not a file of {name} that `access issue` has written for this cluster; choose another one with --out",
                 path.display()
             )));
         }
         let mut addresses = self.addresses.clone();
         if addresses.is_empty() {
             addresses = earlier.map(|file| file.addresses).unwrap_or_default();
+            for kept in addresses.iter().filter(|it| !cluster.addresses.contains(it)) {
+                eprintln!(
+                    "note: the file keeps the address {kept}, which --config does not know; --address replaces all"
+                );
+            }
             let new: Vec<_> =
                 cluster.addresses.iter().filter(|it| !addresses.contains(it)).cloned().collect();
             addresses.extend(new);

@@ -31,7 +31,7 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) is_in_use: bool,
     /// The sender that the driver has announced last.
     pub(in crate::node) sender: Option<Arc<Sender>>,
-    /// Key of the fingerprints of this process.
+    /// Key from which this process derives the mailboxes of callers.
     pub(in crate::node) secret: u64,
     pub(in crate::node) seen: Seen,
 }

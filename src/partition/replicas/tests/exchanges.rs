@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::partition::replicas::exchange::{Addressed, Exchange, Question};
-use crate::partition::replicas::mailboxes::Answers;
 
 impl World {
     /// Returns a world with exchanges, and three batches of two records.
@@ -31,9 +30,9 @@ impl World {
         assert!(leader.handle_exchange(self.now, RequestId::new(self.requests), exchange, |_| Ok(())));
     }
 
-    pub(super) fn exchanged(&mut self) -> Vec<Answers> {
+    pub(super) fn exchanged(&mut self) -> Vec<Vec<(u64, Result<Answer, PartitionRequestError>)>> {
         let leader = &mut self.hosts.get_mut(&id(1)).unwrap().replicas;
-        core::iter::from_fn(|| leader.poll_exchanged()).map(|(_, reply)| reply.answers).collect()
+        core::iter::from_fn(|| leader.poll_exchanged(|_, _| true)).map(|(_, reply)| reply.answers).collect()
     }
 }
 

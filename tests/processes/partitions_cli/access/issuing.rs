@@ -94,6 +94,9 @@ fn renewal_keeps_the_addresses_and_can_go_to_standard_output() {
     site.issue("shop.client");
     let mut both = site.read("shop.client.pem");
     assert!(both.contains("gateway.invalid:9093"));
+    site.succeeds(&format!("init --cluster stage --address 127.0.0.1:{} --folder stage", site.0.ports[&2]));
+    let other = site.command("access issue shop.client --config stage/node.yaml").output().expect("it runs");
+    assert!(!other.status.success() && site.read("shop.client.pem") == both);
 
     let mut captured = tempfile::tempfile().expect("a file");
     let mut issue = site.command("access issue shop.client --authority . --config 1.yaml --out /dev/stdout");

@@ -128,7 +128,7 @@ impl ConsumeOptions {
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
-    let retries = Retries::begin(options, &client).await;
+    let retries = Retries::begin(&client, options.follow, &options.topic, options.group.as_deref()).await;
     let ended = match &options.group {
         Some(group) => in_group::consume(options, group, Arc::new(partitions), retries).await,
         None => consume_alone(options, Arc::new(partitions), retries).await,

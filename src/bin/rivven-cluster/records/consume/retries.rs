@@ -4,8 +4,6 @@ use rivven_cluster::access::{Access, DenialKind, Permissions, Resource};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
 
-use super::ConsumeOptions;
-
 #[derive(Clone, Copy)]
 pub(super) struct Retries {
     follows: bool,
@@ -16,9 +14,9 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    pub(super) async fn begin(options: &ConsumeOptions, client: &Client) -> Retries {
-        let was_permitted = options.follow && is_permitted(options, client).await;
-        Retries { follows: options.follow, was_permitted, reported: None }
+    pub(super) async fn begin(client: &Client, follows: bool, topic: &str, group: Option<&str>) -> Retries {
+        let was_permitted = follows && is_permitted(client, topic, group).await;
+        Retries { follows, was_permitted, reported: None }
     }
 
     pub(super) fn succeeded(&mut self) {
@@ -37,12 +35,12 @@ impl Retries {
     }
 }
 
-async fn is_permitted(options: &ConsumeOptions, client: &Client) -> bool {
+async fn is_permitted(client: &Client, topic: &str, group: Option<&str>) -> bool {
     let Ok(grants) = client.own_grants().await else { return false };
     let (Some(grants), caller) = (grants, Caller::Client.into()) else { return true };
     let has = |access, resource, name| {
         Permissions::new(&caller, &grants).require_name(access, resource, name).is_ok()
     };
-    has(Access::Read, Resource::Topic, &options.topic)
-        && options.group.iter().all(|group| has(Access::Write, Resource::Group, group))
+    has(Access::Read, Resource::Topic, topic)
+        && group.is_none_or(|group| has(Access::Write, Resource::Group, group))
 }
