@@ -1,6 +1,7 @@
 //! `certs`: creates the CA and the certificates of a cluster in one directory.
 
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -77,15 +78,21 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
         None => authority.issue(identity.clone())?,
     };
     let [certificate, key] = ["pem", "key"].map(|extension| options.out.join(name).with_extension(extension));
+    if is_public(&key) {
+        std::fs::set_permissions(&key, Permissions::from_mode(0o600)).map_err(|error| {
+            Failure(format!("every user can read {}, and its mode cannot be changed: {error}", key.display()))
+        })?;
+        eprintln!(
+            "note: every user could read {}, so it now has mode 0600; share it through its group instead",
+            key.display()
+        );
+    }
     credentials.write(&certificate, &key)?;
-    note_readable_key(&key);
     println!("created {} and {}, for {identity}", certificate.display(), key.display());
     Ok(())
 }
 
-/// Warns if a key was written into a file that everyone may read.
-pub fn note_readable_key(path: &Path) {
-    if path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
-        eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
-    }
+/// Returns whether every user may read a file.
+pub fn is_public(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0)
 }

@@ -132,9 +132,10 @@ impl Actor {
 
 impl CallError for ClientError {
     fn access(&self) -> AccessSignal {
-        // Programs also send what only a later version of the state machine understands.
-        let is_undecodable = self.to_string().contains("cannot decode");
-        AccessSignal::new(self.denial().filter(|_| !is_undecodable), matches!(self, ClientError::Unknown(_)))
+        // Programs also send what only a later version of the state machine understands, and end sessions from below
+        // feature level 5. The rule for access checks that such a session really has no owner.
+        let is_answer = ["cannot decode", "has no owner"].iter().any(|it| self.to_string().contains(it));
+        AccessSignal::new(self.denial().filter(|_| !is_answer), matches!(self, ClientError::Unknown(_)))
     }
 
     fn is_outage(&self) -> bool {

@@ -20,11 +20,12 @@ pub(super) async fn govern(actor: Actor) {
     let operator = actor.open(Caller::Operator);
     actor.before(Phase::Over, restore(&actor, &operator)).await;
     let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
+    let mut suspends = false;
     let suspensions = async {
         while actor.shape().suspends_access {
             sleep(actor.millis(300, 1000)).await;
             actor.rest(Traffic::Log).await;
-            let suspends = actor.phase() <= last_phase && actor.one_in(6);
+            suspends = actor.phase() <= last_phase && actor.one_in(6);
             if suspends {
                 actor.report(WorkloadEvent::Suspends(true));
                 if actor.call(suspend(&actor, &operator)).await.is_ok() {
@@ -34,12 +35,16 @@ pub(super) async fn govern(actor: Actor) {
             }
             // A restore, or a late copy of a request, can bring an earlier suspension back.
             restore(&actor, &operator).await;
-            if suspends {
+            if core::mem::take(&mut suspends) {
                 actor.report(WorkloadEvent::Suspends(false));
             }
         }
     };
     actor.before(Phase::Settled, suspensions).await;
+    // The cluster can settle in the middle of a suspension.
+    if suspends {
+        restore(&actor, &operator).await;
+    }
 }
 
 async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {

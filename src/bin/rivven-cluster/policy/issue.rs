@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::grants::listed;
 use crate::access::{Access, Cluster};
-use crate::certs::note_readable_key;
+use crate::certs::is_public;
 use crate::output::Failure;
 use crate::values;
 
@@ -67,7 +67,9 @@ impl Issuance {
         if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
-        note_readable_key(&path);
+        if is_public(&path) {
+            eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
+        }
         Ok(())
     }
 

@@ -457,7 +457,10 @@ impl Consumer {
     async fn refresh(&self) -> Result<(), ConsumeFailure> {
         let refreshed = self.target.partitions.refresh().await;
         self.check_open().await?;
-        refreshed.map(drop).map_err(|error| ConsumeFailure::TooLate(error.to_string()))
+        refreshed.map_err(|error| match error.denial() {
+            Some(_) => PartitionError::from(error).into(),
+            None => ConsumeFailure::TooLate(error.to_string()),
+        })
     }
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.

@@ -21,6 +21,11 @@ async fn client_learns_why_it_has_no_access_and_resumes_when_that_returns() {
     site.allows("node", issue);
     let client = site.client("shop.client");
     let mut watch = client.watch(Range::prefix("shop/"), None).await.expect("a watch");
+    let mut next_key = async || loop {
+        if let Some(change) = watch.next().await?.changes.pop() {
+            return Ok::<_, ClientError>(change.key);
+        }
+    };
     for (kind, take, give) in [
         (DenialKind::Permission, "access restrict shop.client --nothing", "access unrestrict shop.client"),
         (DenialKind::Revoked, "access revoke shop.client", "access reinstate shop.client"),
@@ -31,7 +36,7 @@ async fn client_learns_why_it_has_no_access_and_resumes_when_that_returns() {
         let locked = timeout(MINUTE, client.lock("job", HOUR)).await;
         let guard = locked.expect("the last guard is released").expect("a lock");
         site.allows("node", take);
-        let error = timeout(MINUTE, watch.next()).await.expect("the watch fails").expect_err("no access");
+        let error = timeout(MINUTE, next_key()).await.expect("the watch fails").expect_err("no access");
         assert_eq!(error.denial(), Some(kind), "{take}: {error}");
         timeout(MINUTE, guard.lost()).await.expect("the holder learns of its loss");
         drop(guard);
@@ -41,7 +46,7 @@ async fn client_learns_why_it_has_no_access_and_resumes_when_that_returns() {
         }
         site.allows("node", "kv put shop/missed yes");
         site.allows("node", give);
-        assert_eq!(watch.next().await.expect("the watch resumes").changes[0].key, "shop/missed");
+        assert_eq!(next_key().await.expect("the watch resumes"), "shop/missed");
     }
 }
 
