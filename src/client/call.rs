@@ -237,6 +237,10 @@ impl Call {
         } else {
             nodes.leave(now, address);
         }
+        // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
+        for address in self.refusals.blameless() {
+            nodes.forgive(address);
+        }
         let is_cut_short = !may_have_happened && now >= self.until;
         // An attempt that the deadline cuts short says less than the one before.
         let why = match self.attempts.reason.take().filter(|_| is_cut_short) {
@@ -417,6 +421,8 @@ mod tests {
             assert_eq!(rejected(&mut call, &mut nodes, 2, Rejection::Unconfirmed), Next::Pause);
         }
         assert_eq!(rejected(&mut call, &mut nodes, 3, revoked()), Next::Done(Err(revoked().into())));
+        let next: Vec<_> = (0..3).filter_map(|_| nodes.choose(NOW)).collect();
+        assert_eq!(next, [1, 2, 3].map(name), "nodes that are right are not avoided");
     }
 
     #[test]

@@ -140,6 +140,11 @@ impl Nodes {
         self.avoided.insert(address.clone(), now + FAILURE_MEMORY);
     }
 
+    /// Stops avoiding a node.
+    pub(super) fn forgive(&mut self, address: &PeerName) {
+        self.avoided.remove(address);
+    }
+
     /// Keeps to a node that has answered.
     pub(super) fn keep_to(&mut self, address: &PeerName) {
         if !self.avoided.is_empty() {

@@ -61,6 +61,12 @@ impl Refusals {
         self.last.as_ref().filter(|error| self.is_majority || is_undisputed(error))
     }
 
+    /// Iterates over the nodes that refuse like most others, and so have no fault.
+    pub(super) fn blameless(&self) -> impl Iterator<Item = &PeerName> {
+        let refusing = self.verdicts.iter().filter(|(_, it)| self.is_majority && **it == Verdict::Refuses);
+        refusing.map(|(address, _)| address)
+    }
+
     /// Returns whether the request is denied, and each node has had its turn.
     pub(super) fn are_final(&self) -> bool {
         self.denial().is_some()

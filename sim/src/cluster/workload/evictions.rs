@@ -89,7 +89,12 @@ impl Round<'_> {
             }
             Way::EndSession => operator.end_sessions(own, Release::AtExpiry).await.map(|_| None),
         }?;
-        match guard.set_value("late").await {
+        let mut next = guard.set_value("late").await;
+        // A node that lags can accept the command, and close the connection while that is in flight.
+        if matches!((way, &next), (Way::Revoke, Err(ClientError::Unknown(_)))) {
+            next = guard.set_value("later").await;
+        }
+        match next {
             Err(error) if error.denial() == denial => {}
             other => return Err(Failure::NextCommand(other)),
         }
