@@ -1,5 +1,7 @@
 //! Rights that change under running clients, and sessions that an operator ends.
 
+use std::io::Write as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use rivven_cluster::ClientError;
@@ -48,6 +50,32 @@ async fn client_learns_why_it_has_no_access_and_resumes_when_that_returns() {
         site.allows("node", give);
         assert_eq!(next_key().await.expect("the watch resumes"), "shop/missed");
     }
+}
+
+#[test]
+fn new_grants_leave_no_record_of_a_producer_unknown() {
+    let site = Site::start();
+    site.issue("shop.client");
+    site.allows("node", "topic create orders --partitions 3");
+    let mut command = site.command("produce orders --acks leader --config shop.client.pem");
+    let mut producer = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it runs");
+    let mut input = producer.stdin.take().expect("a pipe");
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for number in 0..8 {
+                site.allows(
+                    "node",
+                    &format!("access restrict shop.client --write topic=orders --read key:{number}"),
+                );
+            }
+        });
+        while !changes.is_finished() {
+            input.write_all(b"tea\n").expect("the producer runs");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    drop(input);
+    assert!(producer.wait().expect("a child").success());
 }
 
 #[test]
