@@ -75,7 +75,7 @@ async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
         first.put("key", "value").await.expect("it keeps its place");
         operator.has_seen(certificate).await
     };
-    poll(is_used, |is_used| *is_used == Ok(true)).await;
+    poll(is_used, |is_used| *is_used == Ok(true)).await.expect("an answer");
 }
 
 #[tokio::test]
