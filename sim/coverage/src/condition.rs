@@ -1,0 +1,85 @@
+//! The conditions that count, and their numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::source::Source;
+
+/// A line and a byte in it, both counted from 1.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Position {
+    pub line: usize,
+    pub column: usize,
+}
+
+/// The place of a condition. Its file is relative to the source tree.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Place {
+    pub file: String,
+    pub start: Position,
+    pub end: Position,
+}
+
+impl Place {
+    pub fn lines(&self) -> Range<usize> {
+        self.start.line..self.end.line + 1
+    }
+
+    /// Returns the entry of `src` that contains it.
+    pub fn module(&self) -> &str {
+        self.file.split(['/', '.']).nth(1).unwrap_or_default()
+    }
+}
+
+#[derive(Hash)]
+pub struct Condition {
+    pub place: Place,
+    /// Its function and its text. That is unique in its file, and survives changes of other functions.
+    pub name: String,
+}
+
+/// A condition, by its number in the catalog, and one of its values.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub struct Branch(pub usize, pub bool);
+
+/// The conditions of the library in the order of their places, without assertions and logging.
+#[derive(Hash)]
+pub struct Catalog(pub Vec<Condition>);
+
+impl Catalog {
+    pub fn new(tree: &Path, places: BTreeSet<&Place>) -> Result<Catalog> {
+        let mut conditions = Vec::new();
+        for places in Vec::from_iter(places).chunk_by(|one, other| one.file == other.file) {
+            let file = &places[0].file;
+            let source =
+                Source::parse(crate::read(&tree.join(file))?).with_context(|| format!("in {file}"))?;
+            let mut occurrences = BTreeMap::new();
+            for &place in places {
+                let Some(mut name) = source.name(place)? else { continue };
+                let occurrence = occurrences.entry(name.clone()).or_insert(0);
+                *occurrence += 1;
+                if *occurrence > 1 {
+                    name += &format!(" ({occurrence})");
+                }
+                conditions.push(Condition { place: place.clone(), name });
+            }
+        }
+        Ok(Catalog(conditions))
+    }
+
+    pub fn number(&self, place: &Place) -> Option<usize> {
+        self.0.binary_search_by(|condition| condition.place.cmp(place)).ok()
+    }
+
+    /// Returns each condition with its branches that are not in `reached`.
+    pub fn missing(&self, reached: &BTreeSet<Branch>) -> impl Iterator<Item = (&Condition, Vec<Branch>)> {
+        self.0.iter().enumerate().map(|(number, condition)| {
+            let branches = [Branch(number, true), Branch(number, false)];
+            (condition, branches.into_iter().filter(|branch| !reached.contains(branch)).collect())
+        })
+    }
+}

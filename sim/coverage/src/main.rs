@@ -1,0 +1,120 @@
+//! Lists the conditions of the library that no seed reaches, and chooses the seeds that reach all others.
+//!
+//! ```text
+//!   instrumented build ─► one process for each seed ─► the values that each condition took ─┬─► report
+//!                                                                                           └─► chosen seeds
+//! ```
+//!
+//! A condition is an operand of `if`, `while`, `&&`, `||` or a match guard, or the pattern of `if let` or `let … else`. It is
+//! reached once it has been both true and false.
+
+mod build;
+mod choice;
+mod condition;
+mod diff;
+mod mapping;
+mod report;
+mod runs;
+mod source;
+mod witnesses;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use clap::Parser;
+
+use crate::condition::Catalog;
+use crate::diff::Diff;
+use crate::mapping::Mapping;
+use crate::runs::{Outcome, Runner};
+use crate::witnesses::Witnesses;
+
+/// Lists the conditions of the library that never take one of their values in a sweep of all worlds.
+///
+/// Results are kept until the code changes, so a second report, or one that was interrupted, continues from them.
+///
+/// Exit codes: 0 passed, 1 a seed has failed or too many conditions are unreached, 2 another error.
+#[derive(Parser)]
+#[command(name = ".ci/coverage", bin_name = ".ci/coverage")]
+struct Arguments {
+    /// Number of seeds of the pure world.
+    #[arg(default_value_t = 1000)]
+    pure: u64,
+    /// Number of seeds of the turmoil world.
+    #[arg(default_value_t = 40)]
+    turmoil: u64,
+    /// Report only the lines that differ from this git revision. Fail if neither a seed nor a test reaches one.
+    #[arg(long, value_name = "REVISION")]
+    diff: Option<String>,
+    /// Write sim/seeds.txt. Also run the library's tests, and write sim/unreached.txt.
+    #[arg(long)]
+    renew: bool,
+    /// Fail if a larger share of the conditions of the sans-IO layers and of `storage` is unreached.
+    #[arg(long, value_name = "PERCENT", conflicts_with = "diff")]
+    at_most: Option<usize>,
+    /// Source tree to measure.
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    tree: PathBuf,
+    /// Use this instrumented simulator, which was built from that tree, instead of building one.
+    #[arg(long, value_name = "FILE")]
+    simulator: Option<PathBuf>,
+}
+
+fn main() -> ExitCode {
+    match run(&Arguments::parse()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(1),
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn run(arguments: &Arguments) -> Result<bool> {
+    let tree = absolute(&arguments.tree)?;
+    let diff = arguments.diff.as_deref().map(|revision| Diff::since(&tree, revision)).transpose()?;
+    let simulator = match &arguments.simulator {
+        Some(simulator) => absolute(simulator)?,
+        None => build::simulator(&tree)?,
+    };
+    let mapping = Mapping::read(&simulator)?;
+    let catalog = Catalog::new(&tree, mapping.places())?;
+    let runner = Runner { tree: &tree, program: &simulator, mapping: &mapping, catalog: &catalog };
+
+    let seeds = runner.run(&runs::seeds(arguments.pure, arguments.turmoil))?;
+    let components = runner.run(&runs::components(&tree)?)?;
+    let outcomes: Vec<&Outcome> = seeds.iter().chain(&components).collect();
+    let reached = outcomes.iter().flat_map(|outcome| &outcome.branches).copied().collect();
+    let failed: Vec<&&Outcome> = outcomes.iter().filter(|outcome| !outcome.has_passed).collect();
+
+    if arguments.renew {
+        write(&tree.join("sim/seeds.txt"), &choice::list(&seeds))?;
+        write(&tree.join(witnesses::FILE), &Witnesses::find(&tree, &catalog, &reached)?.to_string())?;
+    }
+    let witnesses = Witnesses::parse(&read(&tree.join(witnesses::FILE))?);
+    let report = report::Report::new(&catalog, &reached, &witnesses, diff.as_ref());
+    print!("{report}");
+    for outcome in &failed {
+        println!("FAILED: rivven-sim {}", outcome.arguments);
+    }
+    let is_enough = match arguments.at_most {
+        Some(percent) => report.is_within(percent),
+        None => diff.is_none() || report.is_covered(),
+    };
+    Ok(failed.is_empty() && is_enough)
+}
+
+fn absolute(path: &Path) -> Result<PathBuf> {
+    path.canonicalize().with_context(|| format!("cannot find {}", path.display()))
+}
+
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
+}
