@@ -130,6 +130,8 @@ rules! {
     Application "application",
     /// No node panics, and no node halts without a reason.
     Invariant "invariant",
+    /// The result of each call follows from a state of the committed log between the call and its return.
+    Model "model",
 }
 
 impl FromStr for Rule {

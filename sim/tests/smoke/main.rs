@@ -1,5 +1,6 @@
-//! The simulator's part of the quick tier: a few seeds, and the commands in the manual.
+//! The simulator's part of the quick tier: a few seeds, the calls of the workloads, and the commands in the manual.
 
+mod callers;
 mod manual;
 mod seeds;
 

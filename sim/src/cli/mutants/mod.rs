@@ -22,6 +22,8 @@ use super::read;
 /// Tests all mutants. Returns whether all of them were found.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let root = arguments.tree.clone().unwrap_or_else(project);
+    // Cargo runs in the copy, where a relative path would mean another directory.
+    let root = root.canonicalize().map_err(|error| format!("cannot find {}: {error}", root.display()))?;
     let file = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
     let mut mutants = load(&file, &arguments.only)?;
     if arguments.regressions {

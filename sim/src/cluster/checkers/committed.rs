@@ -68,6 +68,11 @@ impl Committed {
         self.members.last_key_value().map(|(_, members)| members).expect("there are founders")
     }
 
+    /// Returns the membership after the entry at an index.
+    pub(super) fn members_at(&self, index: LogIndex) -> &Membership {
+        self.members.range(..=index).next_back().map(|(_, members)| members).expect("there are founders")
+    }
+
     /// Returns the index of the change that has removed a node.
     pub fn removal_of(&self, node: NodeId) -> Option<LogIndex> {
         self.members.iter().find(|(_, members)| members.removed().contains(&node)).map(|(index, _)| *index)

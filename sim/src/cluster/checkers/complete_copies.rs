@@ -107,6 +107,16 @@ impl CompleteCopies {
         Some((self.ordered.take()?, &self.ledger))
     }
 
+    /// Returns the state at an index, if that is the last one that was applied here.
+    pub(super) fn state_at(&self, index: LogIndex) -> Option<&ClusterState> {
+        (!self.is_behind && self.applied == index).then_some(&self.ledger)
+    }
+
+    /// Returns the metadata command that was applied last, until it is taken.
+    pub(super) fn ordered(&self) -> Option<&Ordered> {
+        self.ordered.as_ref()
+    }
+
     /// Returns the metadata after all committed entries, unless the checker has missed one.
     pub fn metadata(&self) -> Option<&Metadata> {
         (!self.is_behind).then(|| self.ledger.metadata())

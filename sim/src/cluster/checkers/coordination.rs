@@ -287,6 +287,20 @@ impl Coordination {
         self.leases.short_one(Duration::from_secs(LIFETIME_MAX)).filter(|_| is_known)
     }
 
+    /// Checks that no entry is missing.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.is_incomplete
+    }
+
+    /// Returns the open sessions with their lifetimes.
+    pub(super) fn sessions(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
+        self.leases.lifetimes()
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Bytes, &Entry)> + Clone {
+        self.transactions.keys()
+    }
+
     /// Returns all changes of the keys, in the order of the log.
     pub fn changes(&self) -> &[Change<Entry>] {
         self.transactions.changes()

@@ -36,7 +36,7 @@ impl fmt::Display for Ground {
 }
 
 const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
-const ALL_CALLS: Ground = Ground::Open("one generator and one model for all calls");
+const WIDER_RULES: Ground = Ground::Open("rules that also hold in this case");
 
 const fn manual(page: &'static str, sentence: &'static str) -> Ground {
     Ground::Manual { page, sentence }
@@ -95,7 +95,7 @@ exemptions! {
         manual("partitions", "A node that has lost only its link to that leader is therefore fenced, too."),
     LateHalt "a faulty leader halts late, and the others get time to recover"
         manual("consensus", "The leader or the connection was lost."),
-    LostBeforeDiscovery "a client's only node fails before it has named the members" ALL_CALLS,
+    LostBeforeDiscovery "a client's only node fails before it has named the members" WIDER_RULES,
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
         manual("partitions", "With the other settings, it does not repeat a batch that may have been written, for example when the leader changes."),
     SerialBatches "below level 5, a record times out behind others that wait for a slow follower"
@@ -128,16 +128,16 @@ exemptions! {
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
         manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
-    UnboundedStorage "memory has no bound" ALL_CALLS,
+    UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
         manual("access", "A write that was in flight can end with an unknown outcome."),
-    CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" ALL_CALLS,
-    UnevenClocks "timing is not judged after a clock has jumped or drifted" ALL_CALLS,
-    LargeRun "records are not judged among thousands of partitions" ALL_CALLS,
-    IncompleteLog "locks and keys are not judged after an unseen entry or an eviction" ALL_CALLS,
-    CalmHosts "on trial, background jobs are short, and no node is replaced by its image" ALL_CALLS,
-    EndsWhenServed "a run that is not on trial ends after two seconds of service" ALL_CALLS,
-    PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" ALL_CALLS,
+    CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
+    UnevenClocks "timing is not judged after a clock has jumped or drifted" WIDER_RULES,
+    LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,
+    IncompleteLog "a result is not judged that depends on an unseen entry or an eviction" WIDER_RULES,
+    CalmHosts "on trial, background jobs are short, and no node is replaced by its image" WIDER_RULES,
+    EndsWhenServed "a run that is not on trial ends after two seconds of service" WIDER_RULES,
+    PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
 }
 
 impl Exemption {

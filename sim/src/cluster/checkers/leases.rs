@@ -75,6 +75,11 @@ struct Ended {
 }
 
 impl Leases {
+    /// Returns the open sessions with their lifetimes.
+    pub(super) fn lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
+        self.open.iter().map(|(session, open)| (session, &open.lifetime))
+    }
+
     /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now` is the
     /// simulated time in nanoseconds.
     pub fn pass(&mut self, index: LogIndex, entry: &[u8], level: u16, now: u64) -> Vec<LogIndex> {

@@ -16,6 +16,7 @@ mod acknowledged;
 mod after_loss;
 mod attempts;
 mod calls;
+mod claims;
 mod cluster_time;
 mod committed;
 mod compaction;
@@ -47,6 +48,7 @@ mod liveness;
 mod log_matching;
 mod machines;
 mod metadata;
+mod model;
 mod monotone;
 mod mutual_exclusion;
 mod one_cluster;
@@ -81,6 +83,7 @@ use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, P
 use rivven_cluster::partition::metadata::{Delta, Metadata};
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::primitives::saturating_u64;
+use rivven_cluster::raft::BIRTH;
 use rivven_cluster::raft::{Content, Entry, Indexes, Membership, Role, Snapshot, SoftState};
 use rivven_cluster::session::command_in;
 use rivven_cluster::state_machine::StateMachine;
@@ -146,6 +149,7 @@ use self::health::Health;
 use self::linearizability::linearizable_around;
 use self::links::Links;
 use self::machines::Machines;
+pub(crate) use self::model::{Claim, State, When};
 use self::procedures::Procedures;
 use self::promises::Promises;
 use self::read_indexes::ReadIndexes;
@@ -182,6 +186,8 @@ pub struct Checkers {
     survivor: Survivor,
     /// `None` without the coordination workload, and after events that its rules do not cover.
     coordination: Option<Coordination>,
+    /// `None` if the workload is unknown, and among thousands of partitions.
+    model: Option<model::Model>,
     after_loss: AfterLoss,
     /// Time of a recovery or a restore.
     lost_at: Option<Duration>,
@@ -271,6 +277,7 @@ impl Checkers {
         checkers.promise = promise_of(shape);
         checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
         checkers.records.retries_within = shape.retries_within();
+        checkers.model = (!shape.is_crowded()).then(|| model::Model::new(shape.program, BIRTH.index));
         checkers.service = Service::of(scenario);
         for exemption in Exemption::of_plan(scenario) {
             checkers.exempt(exemption);
@@ -586,6 +593,10 @@ impl Checkers {
     pub fn continues_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
+        }
+        self.judge_claims();
+        if let Some(model) = &mut self.model {
+            model.continues_alone(durable.continues_at().unwrap_or_default());
         }
         self.exempt(Exemption::LostWrites);
         self.count(Rule::Survivor);
@@ -1048,8 +1059,12 @@ impl Checkers {
                 self.now,
             ));
             self.compaction.committed(at.index, self.copies.content(at));
+            let content = self.copies.content(at).cloned();
             let verdict = self.copies.committed(at);
             self.note(verdict);
+            if let Some(content) = content {
+                self.advance_model(Entry { at, content });
+            }
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 self.records.ordered(&ordered.deltas);
                 let verdict = self.controller.ordered(&ordered, state);
@@ -1147,6 +1162,7 @@ impl Checkers {
 
     /// Checks a node that was restored from that backup.
     pub fn backup_restored(&mut self, restored: &Restored) {
+        self.claim_backup(restored);
         self.judge(
             Rule::Survivor,
             self.records.restored(restored, newest_metadata(&self.copies, &self.metadata)),
@@ -1306,6 +1322,7 @@ impl Checkers {
         self.note(Acknowledged::judge(history, &self.commands));
         self.note(Oracle::judge(app, history, &self.commands));
         self.judge_liveness(shape, history);
+        self.judge_claims();
         self.count_at_end();
         self.note(self.records.judge_unwritten());
         let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));

@@ -104,6 +104,9 @@ impl Scenario {
         shape.read_by_lease(&mut root.stream("leases for reads", 0));
         shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
         shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
+        if kind != Kind::Large {
+            shape.explorers = *pick(&mut root.stream("explorers", 0), &[0, 1, 1, 2]);
+        }
         shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
         shape.suspends_access = shape.restricts && root.stream("suspensions", 0).chance(2, 3);
         shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
@@ -247,8 +250,10 @@ impl Scenario {
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
         }
-        if shape.coordinators > 1000 {
-            return senseless("more than 1000 clients that take locks or watch keys".to_owned());
+        if shape.coordinators.max(shape.explorers) > 1000 {
+            return senseless(
+                "more than 1000 clients that take locks, watch keys or explore the API".to_owned(),
+            );
         }
         if shape.group_members > 100 || shape.stall_micros > 1_000_000 || shape.record_bytes_max > 1_000_000 {
             return senseless(

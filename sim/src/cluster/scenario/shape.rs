@@ -148,6 +148,9 @@ pub struct Shape {
     /// Whether a program sends requests that are invalid or not permitted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blunders: bool,
+    /// Number of programs that draw their calls from the whole API.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub explorers: u64,
     /// Whether an operator keeps changing the permissions of some clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restricts: bool,

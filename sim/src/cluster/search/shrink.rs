@@ -67,6 +67,7 @@ impl Shrink for Scenario {
                 shape.gossips_at_wildcard = Default::default();
             })
         },
+        |scenario| changed(scenario, |shape| shape.explorers = 0),
         |scenario| changed(scenario, |shape| shape.is_monitored = false),
         |scenario| changed(scenario, |shape| shape.has_embedder = false),
         |scenario| changed(scenario, |shape| shape.has_priorities = false),

@@ -48,7 +48,7 @@ impl Actor {
     /// Lets the program crash: nothing that it still wants to send reaches a node.
     pub(super) fn crash(&self, client: &Client) {
         self.has_crashed.store(true, Ordering::Relaxed);
-        client.close();
+        Client::close(client);
     }
 
     /// Starts the program, perhaps after a crash, and returns its new client.

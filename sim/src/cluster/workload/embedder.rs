@@ -12,8 +12,9 @@ use core::fmt::Debug;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::Replicated as _;
 use rivven_cluster::client::{
-    ClientError, ConsumeFailure, PartitionError, ProduceFailure, ProducerSettings, StartAt,
+    ClientError, ConsumeFailure, PartitionError, ProduceFailure, ProducerSettings, StartAt, TypedClient,
 };
 use rivven_cluster::kv::Range;
 use rivven_cluster::node::Caller;
@@ -24,11 +25,13 @@ use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Wa
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::ledger::{Ledger, Query};
 use super::records;
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
-use crate::cluster::checkers::{Needs, Rule};
+use crate::cluster::checkers::{Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::conditions::{Program, Traffic};
+use crate::cluster::world::identities::node_id;
 
 /// Time in which a call counts as failing at once.
 const AT_ONCE: Duration = Duration::from_millis(10);
@@ -73,7 +76,7 @@ pub(super) async fn redeploy(actor: Actor) {
 
 impl Embedder {
     pub(crate) fn new(actor: Actor, client: Client, host: u64, past: Arc<Mutex<Past>>) -> Embedder {
-        let (name, client) = (format!("embedder {host}"), client.with_timeout(actor.timeout()));
+        let (name, client) = (format!("embedder {host}"), Client::with_timeout(&client, actor.timeout()));
         let (guard, watch, manager, in_flight) = Default::default();
         Embedder { actor, client, name, past, guard, watch, manager, in_flight }
     }
@@ -83,6 +86,7 @@ impl Embedder {
         while !self.actor.is_over() {
             if self.actor.works_on(Traffic::Log) {
                 self.open_objects().await;
+                self.read_locally().await;
                 self.begin_writes();
             } else {
                 self.guard = None;
@@ -101,11 +105,28 @@ impl Embedder {
             self.guard = self.take_lock().await;
         }
         if self.watch.is_none() {
-            self.watch = actor.call(client.watch(Range::key("never written"), None)).await.ok();
+            self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
         }
         if self.manager.is_none() && actor.shape().beat_interval > 0 {
             self.manager = records::open_manager(actor, client, Phase::Over).await;
         }
+    }
+
+    /// Reads from the node of its own process, once that has everything that is committed now.
+    async fn read_locally(&self) -> Option<()> {
+        let (actor, client) = (&self.actor, &self.client);
+        let needs = Needs::Node(node_id(actor.node.filter(|_| actor.shape().program == Program::Ledger)?));
+        let (committed, query) = (actor.moment().committed, Query::Deposited(0));
+        if actor.one_in(2) {
+            actor.call_with(needs.clone(), client.wait_applied(committed)).await.ok()?;
+        }
+        let ledger = client.typed::<Ledger<2>>();
+        let reply =
+            actor.call_with(needs, TypedClient::query_local(&ledger, committed, &query)).await.ok()?;
+        actor.claim(When::Since(committed), reply, move |reply, state| {
+            Some(state.accounts.as_ref()?.ledger.query(query.clone()) == *reply)
+        });
+        Some(())
     }
 
     async fn take_lock(&self) -> Option<LockGuard> {
@@ -182,7 +203,7 @@ impl Embedder {
         expect(actor, "put", client.put("key", "value"), ClientError::Closed).await;
         expect(actor, "lock", client.lock("lock", Duration::from_secs(1)), ClientError::Closed).await;
         if let Some(watch) = &mut self.watch {
-            expect(actor, "Watch::next", watch.next(), ClientError::Closed).await;
+            expect(actor, "Watch::next", Watch::next(watch), ClientError::Closed).await;
         }
         let Some(manager) = self.manager else { return };
         let producer = Producer::new(Arc::clone(&manager), "topic", ProducerSettings::default());

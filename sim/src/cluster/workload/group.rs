@@ -235,15 +235,9 @@ impl Plan {
         Some(position)
     }
 
-    /// Inspects the group as an operator does. Rewinds it if its records may come again, or else removes its members.
+    /// Rewinds the group as an operator does, if its records may come again, or else removes its members.
     async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
-        tokio::join!(
-            biased;
-            actor.demand(GroupPositions::list(client)),
-            actor.demand(positions.committed()),
-            actor.demand(positions.members()),
-        );
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
             actor.demand(client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence())).await;
             return;

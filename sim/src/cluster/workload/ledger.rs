@@ -9,6 +9,7 @@ use core::time::Duration;
 use rivven_cluster::Replicated;
 use rivven_cluster::access::{Access, Denial, Permissions, Resource};
 use rivven_cluster::kv::KeyValue;
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::shared_map::SharedMap;
 use rivven_cluster::state_machine::{Context, QueryContext, RestoreError, Rules};
@@ -61,7 +62,7 @@ pub enum Encoding {
 }
 
 /// A command. Its result is the balance of the first account that it names.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
     /// Adds an amount to an account.
     Deposit(String, u64),
@@ -86,6 +87,8 @@ pub enum Query {
     Deposited(u64),
     /// Panics.
     Poison,
+    /// Returns the deadline of the next alarm in milliseconds, or 0, and waits until it differs from this one.
+    NextAlarm(u64),
 }
 
 fn account(choices: &mut Stream) -> String {
@@ -211,6 +214,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         match query {
             Query::Balance(account) => self.balance(&account),
             Query::Deposited(_) => self.deposited,
+            Query::NextAlarm(_) => saturating_u64(self.alarms.next().unwrap_or_default().as_millis()),
             // Unlike `panic!`, this prints nothing.
             Query::Poison => std::panic::resume_unwind(Box::new(DEFECT)),
         }
@@ -234,7 +238,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn waits(&self, query: &Query) -> bool {
-        matches!(query, Query::Deposited(seen) if *seen == self.deposited)
+        matches!(query, Query::Deposited(seen) | Query::NextAlarm(seen) if *seen == self.query(query.clone()))
     }
 
     fn restored(&mut self, previous: &mut Self) {

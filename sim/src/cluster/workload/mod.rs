@@ -5,12 +5,11 @@
 //!
 //! | Module | Programs |
 //! |---|---|
-//! | [`coordination`] | locks and the other recipes, transactions, watches, and the typed client |
-//! | [`records`] | producers and consumers |
+//! | `generator` | callers that draw from the whole API, among them the administrators and the consumers |
+//! | [`coordination`] | locks and the other recipes, transactions and watches |
+//! | [`records`] | producers |
 //! | [`group`] | the members of a consumer group |
-//! | [`admin`] | an administrator who constantly changes topics and placement |
 //! | `backups` | an operator who backs up the running cluster |
-//! | `blunders` | a client and an operator whose requests must all fail |
 //! | `hoarder` | clients that fill the disks of the databases |
 //! | `monitor` | an operator who polls the health, and clients that keep a lease or a session |
 //! | `tenants`, `suspensions`, `evictions` | operators who change the access of clients, and clients that try to exceed it |
@@ -20,13 +19,14 @@ pub mod admin;
 mod alarms;
 pub mod app;
 mod backups;
-mod blunders;
 mod calls;
+mod claims;
 pub mod coordination;
 pub mod default_app;
 pub(crate) mod embedder;
 mod evictions;
 pub(crate) mod formats;
+mod generator;
 pub mod group;
 pub mod history;
 mod hoarder;

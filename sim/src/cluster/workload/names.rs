@@ -22,6 +22,9 @@ pub(crate) const KEYS: [(&str, Resource, &str); 7] = [
     ("rivven/position/t%2Fb%2F/x/0", Resource::Group, "t/b/"),
 ];
 
+/// Name of the lock, the election, the semaphore and the service.
+pub(crate) const RECIPE: &str = "work";
+
 /// Name of the topic that is created first.
 pub(crate) const FIRST_TOPIC: &str = "topic-0";
 

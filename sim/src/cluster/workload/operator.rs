@@ -4,13 +4,13 @@ use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Members, Part, Rejection};
-use rivven_cluster::partition::metadata::Outcome;
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Outcome};
 use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::Step;
 use tokio::time::sleep;
 
 use super::admin::move_replicas;
-use super::stage::{Actor, WorkloadEvent};
+use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;
@@ -53,6 +53,20 @@ pub(super) async fn add_newcomer(actor: Actor) {
             return actor.reach(Mark::AddedByHand);
         }
         sleep(INTERVAL).await;
+    }
+}
+
+/// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
+pub(super) async fn raise_level(actor: Actor) {
+    let client = actor.open(Caller::Operator);
+    actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
+    while actor.phase() == Phase::Faults {
+        let Ok((_, metadata)) = client.metadata().await else { return };
+        let command = Command::SetFeatureLevel { from: metadata.feature_level(), to: FEATURE_LEVEL };
+        if client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok()) {
+            return;
+        }
+        actor.pause(20, 200).await;
     }
 }
 

@@ -216,6 +216,7 @@ impl Operator {
         let members = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
         let mut config = JoinConfig::new(token.clone(), members.collect(), address_of(host));
         config.timeout = timeout;
+        let meanwhile = self.actor.meanwhile();
         let signs = async {
             loop {
                 sleep(INTERVAL * 3).await;
@@ -228,6 +229,9 @@ impl Operator {
             () = signs => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
+        self.actor.claim(meanwhile, (token.id(), welcome.node), |(id, node), state| {
+            Some(state.tokens.as_ref()?.by_id.get(id).is_some_and(|token| token.admitted.contains(node)))
+        });
         Ok(welcome)
     }
 
@@ -253,7 +257,6 @@ impl Operator {
             let id = token.id();
             self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
                 .await;
-            self.actor.demand(self.client.tokens()).await;
         } else if self.actor.one_in(2)
             && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
         {

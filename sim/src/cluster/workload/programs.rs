@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
+use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::app::Application;
-use super::stage::{Actor, WorkloadEnvironment, WorkloadEvent, WorldHandle};
+use super::generator::{self, Role};
+use super::stage::{Actor, Phase, WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::{
-    admin, backups, blunders, coordination, embedder, evictions, group, hoarder, monitor, operator,
-    procedures, records, suspensions, tenants,
+    backups, coordination, embedder, evictions, group, hoarder, monitor, operator, procedures, records,
+    suspensions, tenants,
 };
 use crate::cluster::checkers::Exemption;
+use crate::cluster::scenario::shape::{NEVER, Shape};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
 
@@ -32,13 +35,13 @@ impl Programs {
         let mut all: Vec<BoxFuture<()>> = if restricts { of_access(scenario, actor) } else { Vec::new() };
         let restricted = || actor().with_client(restricts.then(tenants::programs));
         if shape.beat_interval > 0 {
-            let has_procedure = stage.operator().is_some();
-            all.push(Box::pin(admin::administer(restricted(), has_procedure)));
-            all.push(Box::pin(records::Workload::new(restricted).run()));
+            all.extend(of_topics(shape, restricted));
         }
         if app.coordinates() {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
-            all.extend((0..shape.coordinators).map(|number| plan.program(restricted(), number)));
+            all.extend(
+                (0..shape.coordinators).map(|number| plan.program(restricted(), number, app.is_built_in())),
+            );
             let plan = group::Plan::draw(&mut seed.stream("group", 0));
             all.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
         }
@@ -81,8 +84,9 @@ impl Programs {
                 all.push(Box::pin(hoarder::send_burst(actor(), at)));
             }
         }
-        if shape.blunders {
-            all.push(Box::pin(blunders::commit(actor())));
+        let is_built_in = app.is_built_in();
+        for _ in 0..shape.explorers + u64::from(shape.blunders) {
+            all.push(generator::program(actor(), Role::Explorer { is_built_in }));
         }
         if shape.adds_by_hand {
             all.push(Box::pin(operator::add_newcomer(actor())));
@@ -119,5 +123,31 @@ fn of_access(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()
     if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
         all.push(Box::pin(evictions::evict(actor())));
     }
+    all
+}
+
+/// Returns the administrators, and one process with the producers and two consumers.
+fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut all: Vec<_> =
+        (0..generator::ADMINISTRATORS).map(|_| generator::program(actor(), Role::Administrator)).collect();
+    let (main, producers, consumers) =
+        (actor(), [(); records::PRODUCERS].map(|()| actor()), [actor(), actor()]);
+    if (1..NEVER).contains(&shape.upgrade_at) && main.one_in(2) {
+        all.push(Box::pin(operator::raise_level(actor())));
+    }
+    all.push(Box::pin(async move {
+        let Some(manager) = records::open_manager(&main, &main.open(Caller::Client), Phase::Over).await
+        else {
+            return;
+        };
+        let mut tasks = JoinSet::new();
+        for (number, actor) in producers.into_iter().enumerate() {
+            tasks.spawn(records::producer(actor, Arc::clone(&manager), number));
+        }
+        for actor in consumers {
+            tasks.spawn(generator::program(actor, Role::Consumer(Arc::clone(&manager))));
+        }
+        tasks.join_all().await;
+    }));
     all
 }

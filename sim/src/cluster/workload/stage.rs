@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::formats::LIFETIME_MAX;
 use crate::cluster::checkers::{
-    CallReport, Checkers, ClientResponse, Delivery, Exemption, Observation, Rule,
+    CallReport, Checkers, Claim, ClientResponse, Delivery, Exemption, Observation, Rule,
 };
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::scenario::conditions::{Traffic, Trial};
@@ -82,6 +82,7 @@ pub(crate) enum WorkloadEvent {
     Delivered(Delivery),
     Violated(Rule, String),
     Called(CallReport),
+    Claimed(Claim),
     /// The programs are about to lose their access or their sessions (`true`), or that is over.
     Suspends(bool),
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
@@ -134,6 +135,7 @@ impl WorkloadEvent {
             WorkloadEvent::Delivered(delivery) => checkers.delivered(delivery),
             WorkloadEvent::Violated(rule, what) => checkers.broken(rule, what),
             WorkloadEvent::Called(report) => checkers.called(report),
+            WorkloadEvent::Claimed(claim) => checkers.claimed(claim),
             WorkloadEvent::Suspends(begins) => checkers.suspends(begins),
             WorkloadEvent::Health { began, health } => checkers.reports_health(began, health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
@@ -173,6 +175,7 @@ pub(crate) struct WorldHandle(Arc<Shared>);
 
 struct Shared {
     shape: Shape,
+    has_procedure: bool,
     state: Mutex<State>,
     /// Wakes programs when the phase or the set of stopped hosts changes.
     changed: Notify,
@@ -197,6 +200,7 @@ impl WorldHandle {
         let state = State { operator: has_procedure.then(String::new), ..State::default() };
         WorldHandle(Arc::new(Shared {
             shape: shape.clone(),
+            has_procedure,
             state: Mutex::new(state),
             changed: Notify::new(),
         }))
@@ -447,6 +451,11 @@ impl Actor {
         let mut state = lock(&self.stage.0.state);
         state.operator = what;
         state.has_operator_begun = true;
+    }
+
+    /// Checks whether an operator follows a procedure at some time of the run.
+    pub(crate) fn has_procedure(&self) -> bool {
+        self.stage.0.has_procedure
     }
 
     /// Checks whether an operator has begun a procedure.

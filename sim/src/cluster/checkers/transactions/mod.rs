@@ -101,6 +101,10 @@ pub struct Times {
 }
 
 impl Transactions {
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Bytes, &Entry)> + Clone {
+        self.model.keys.iter().map(|(key, (entry, _))| (key, entry))
+    }
+
     /// Executes a transaction.
     pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
         let first = transaction.then.first().cloned();

@@ -29,7 +29,7 @@ pub struct Applied {
 /// The keys that commands without a ticket have set.
 #[derive(Clone, Default)]
 pub(super) struct Model {
-    keys: Keys,
+    pub(super) keys: Keys,
     /// All changes, in the order of the log.
     pub(super) changes: Vec<Change<Entry>>,
     /// Version of the key after each change.

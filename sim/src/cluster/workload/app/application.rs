@@ -95,6 +95,12 @@ pub trait Application: Clone {
         false
     }
 
+    /// Returns whether this is the built-in application, whose ledger the model knows.
+    #[doc(hidden)]
+    fn is_built_in(&self) -> bool {
+        false
+    }
+
     /// Returns the time at which clients begin a burst of commands for those databases, in milliseconds.
     #[doc(hidden)]
     fn burst_at(&self) -> Option<u64> {

@@ -140,9 +140,9 @@ impl Accountant<'_> {
         let called = actor.moment().now;
         let sent = async {
             if is_in_session {
-                actor.call(session.transact(&transaction)).await
+                actor.call(ClientSession::transact(session, &transaction)).await
             } else {
-                actor.call(self.keys.client.transact(&transaction)).await
+                actor.call(Client::transact(&self.keys.client, &transaction)).await
             }
         };
         let done = if actor.fails_one_in(20) {
@@ -210,7 +210,9 @@ impl Accountant<'_> {
         let (range, found) = match actor.below(4) {
             0 => (Range::key(key.clone()), actor.call(client.get(key)).await.map(Found::Value)),
             1 => (Range::key(key.clone()), actor.call(client.version(key)).await.map(Found::Version)),
-            2 => (keys.accounts(), actor.call(client.count(keys.accounts())).await.map(Found::Count)),
+            2 => {
+                (keys.accounts(), actor.call(Client::count(client, keys.accounts())).await.map(Found::Count))
+            }
             _ => {
                 let in_store = |(key, entry): (Bytes, Entry)| (keys.key_in_store(&key), entry);
                 let entries = actor.call(client.range(keys.accounts())).await;

@@ -5,23 +5,24 @@
 //! | participant | Takes locks and permits, runs for election, registers and meets at barriers. It releases, drops or crashes. |
 //! | accountant | Reads and writes accounts with every operation of the store, in and outside a session. |
 //! | watcher | Follows a range of keys, and resumes where it stopped. |
-//! | teller | Uses the [ledger](super::ledger) through the typed client. |
+//! | teller | Makes generated calls to the [ledger](super::ledger). |
 //!
 //! Their commands have no tickets, and their keys are disjoint from those of the application's clients. Everything that
 //! they learn becomes an [`Observation`](crate::cluster::checkers::Observation) for the checkers.
 
 mod accounts;
+mod defects;
 mod keys;
 mod recipes;
-mod teller;
 mod watcher;
 
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
 
+pub(super) use self::defects::{garble_state, probe_results, send_poison};
 use self::recipes::Recipe;
-pub(super) use self::teller::{garble_state, probe_results, send_poison};
 pub use super::formats::{LIFETIME_MAX, is_transaction, transaction_in};
+use super::generator::{self, Role};
 use super::stage::Actor;
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
@@ -41,11 +42,11 @@ impl Plan {
     }
 
     /// Returns a program by its number, from 0. It starts again after each error or crash.
-    pub(super) fn program(self, actor: Actor, number: u64) -> BoxFuture<()> {
+    pub(super) fn program(self, actor: Actor, number: u64, is_built_in: bool) -> BoxFuture<()> {
         Box::pin(async move {
             let is_accountant = number % 6 == 2;
             actor.wait_until(if is_accountant { 0 } else { self.transacts_at }).await;
-            let has_ledger = actor.shape().program != Program::Map;
+            let has_ledger = is_built_in && actor.shape().program != Program::Map;
             for start in 0.. {
                 actor.rest(Traffic::Log).await;
                 if actor.is_over() {
@@ -55,7 +56,7 @@ impl Plan {
                 match number % 6 {
                     2 => accounts::keep(&actor, &client, name, self.transacts_at).await,
                     3 => watcher::watch(&actor, &client, name).await,
-                    5 if has_ledger => teller::serve(&actor, &client).await,
+                    5 if has_ledger => generator::program(actor.clone(), Role::Teller).await,
                     5 => watcher::watch(&actor, &client, name).await,
                     _ => recipes::take_part(&actor, &client, name, self.recipes).await,
                 }

@@ -10,14 +10,13 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::checkers::{Observation, Rule, Tenure};
+use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use crate::cluster::workload::names::RECIPE;
+use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
 use crate::kit::runtime::choice::pick;
 
-/// Name of the lock, the election, the semaphore and the service.
-pub(super) const NAME: &str = "work";
 /// Number of permits of the semaphore.
 const PERMITS: usize = 2;
 /// Number of participants of a barrier.
@@ -50,7 +49,7 @@ struct Participant<'a> {
 
 /// Takes part until the lease is lost. `name` is unique in the run.
 pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
-    let Ok(lease) = actor.call(client.lease(draw_lifetime(actor))).await else { return };
+    let Ok(lease) = actor.call(Client::lease(client, draw_lifetime(actor))).await else { return };
     if actor.one_in(4) {
         actor.demand(lease.set_description(format!("program {name:x}"))).await;
     }
@@ -97,14 +96,15 @@ impl Participant<'_> {
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
     async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
         let (actor, patience) = (self.actor, self.actor.millis(1, 200));
-        let lease = if actor.one_in(8) { self.lease.with_timeout(patience) } else { self.lease.clone() };
+        let lease =
+            if actor.one_in(8) { Lease::with_timeout(self.lease, patience) } else { self.lease.clone() };
         let entered = actor.call(async {
             match (queue, turn) {
-                (Queue::Election, _) => lease.elect(NAME, self.name.clone()).await,
-                (Queue::Semaphore, _) => lease.acquire(NAME, PERMITS).await,
-                (Queue::Service, _) => lease.register(NAME, self.name.clone()).await,
-                (_, Turn::Shared) => lease.lock_shared(NAME).await,
-                (_, _) => lease.lock(NAME).await,
+                (Queue::Election, _) => lease.elect(RECIPE, self.name.clone()).await,
+                (Queue::Semaphore, _) => lease.acquire(RECIPE, PERMITS).await,
+                (Queue::Service, _) => lease.register(RECIPE, self.name.clone()).await,
+                (_, Turn::Shared) => lease.lock_shared(RECIPE).await,
+                (_, _) => Lease::lock(&lease, RECIPE).await,
             }
         });
         if actor.one_in(6) {
@@ -121,7 +121,7 @@ impl Participant<'_> {
 
     /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
     async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
-        let (actor, mut tenure) = (self.actor, self.tenure(&guard, queue.prefix(NAME), turn));
+        let (actor, mut tenure) = (self.actor, self.tenure(&guard, queue.prefix(RECIPE), turn));
         let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
         let works = async {
             self.use_place(&guard, queue, turn).await;
@@ -160,27 +160,9 @@ impl Participant<'_> {
                     self.actor.demand(client.put(key, "overwritten")).await;
                 }
             }
-            (3, Queue::Lock) => {
-                let places = self.actor.call(client.lock_places(NAME)).await.unwrap_or_default();
-                if places.iter().any(|place| place.token == guard.token() && !place.holds) {
-                    self.violates(format!("the holder with token {} waits in {places:?}", guard.token()));
-                }
-            }
-            (3, Queue::Election) => {
-                if let Ok(Some((_, token))) = self.actor.call(client.leader(NAME)).await
-                    && token < guard.token()
-                    && guard.lease().remaining().is_some()
-                {
-                    self.violates(format!(
-                        "the leader has token {token} after {} was elected",
-                        guard.token()
-                    ));
-                }
-            }
-            (3, Queue::Service) => self.actor.demand(client.instances(NAME)).await,
             // A tool that copies keys leaves one without a session in the queue.
             (4, _) if self.actor.one_in(8) => {
-                self.actor.demand(client.put(format!("{}copy", queue.prefix(NAME)), "")).await
+                self.actor.demand(client.put(format!("{}copy", queue.prefix(RECIPE)), "")).await
             }
             (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
             (_, _) => {}
@@ -189,7 +171,7 @@ impl Participant<'_> {
 
     /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
     async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
-        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(NAME)))).await.ok()?;
+        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
         let (own, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
         let (waiter, _) =
             self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
@@ -199,12 +181,8 @@ impl Participant<'_> {
         self.actor.call(self.client.transact(&eviction)).await.ok().map(drop)
     }
 
-    fn violates(&self, what: String) {
-        self.actor.report(WorkloadEvent::Violated(Rule::MutualExclusion, what));
-    }
-
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
-        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(NAME)))).await.ok()?;
+        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
     }
 

@@ -7,10 +7,10 @@ use rivven_cluster::kv::{Changes, Range, Refusal};
 use tokio::time::timeout;
 
 use super::keys::Keys;
-use super::recipes::NAME;
 use crate::cluster::checkers::{Observation, Watched};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::names::RECIPE;
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Prefix of keys that nobody writes.
@@ -26,15 +26,15 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         0 => Range::key(keys.account(actor)),
         1 => keys.all(),
         2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
-        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(NAME)),
-        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(NAME)),
+        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE)),
+        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE)),
         6 | 7 => Range::prefix(QUIET),
         _ => keys.accounts(),
     };
-    let opened = if range == Range::prefix(Queue::Election.prefix(NAME)) {
-        actor.call(client.watch_election(NAME)).await
-    } else if range == Range::prefix(Queue::Service.prefix(NAME)) {
-        actor.call(client.watch_instances(NAME)).await
+    let opened = if range == Range::prefix(Queue::Election.prefix(RECIPE)) {
+        actor.call(client.watch_election(RECIPE)).await
+    } else if range == Range::prefix(Queue::Service.prefix(RECIPE)) {
+        actor.call(client.watch_instances(RECIPE)).await
     } else {
         actor.call(keys.client.watch(range.clone(), None)).await
     };

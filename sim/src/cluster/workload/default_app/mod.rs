@@ -101,6 +101,10 @@ impl Application for DefaultApp {
         Ok(Binary::OnDisk(both.machine_since(if self.program == Program::MapUpgrade { 2 } else { 1 })))
     }
 
+    fn is_built_in(&self) -> bool {
+        true
+    }
+
     fn has_hoarders(&self) -> bool {
         self.on_disk.is_some_and(|limits| limits.fills)
     }

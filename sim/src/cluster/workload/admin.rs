@@ -1,4 +1,7 @@
-//! Draws the administrator's metadata commands.
+//! Draws the administrator's commands, which change the topics and nodes of a simulated cluster.
+//!
+//! A command is based on the metadata of some node, which may be outdated. So some of the commands make sense and others do
+//! not, and the cluster must handle both.
 
 use rivven_cluster::id::{NodeId, PartitionId, TopicId};
 use rivven_cluster::partition::metadata::{
@@ -42,7 +45,7 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
             Some(Command::ElectLeader {
                 partition,
                 epoch: record.epoch,
-                election: Election::Designated(node),
+                election: if choices.chance(1, 4) { Election::Preferred } else { Election::Designated(node) },
             })
         }
         10 | 11 => reassign(metadata, found?, choices),
@@ -61,9 +64,12 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
         14 => {
             let topic = found?.0.topic;
             let (version, min) = (metadata.topic(topic)?.version, choices.between(1, 3));
-            let min_in_sync = u16::try_from(min).ok();
+            let min_in_sync = u16::try_from(min).ok().filter(|_| choices.chance(3, 4));
             let retention = choices.chance(1, 2).then(|| keep(choices));
-            Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery: None, retention })
+            let recovery = choices
+                .chance(1, 6)
+                .then(|| *pick(choices, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
+            Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention })
         }
         15 => {
             let from = metadata.feature_level();

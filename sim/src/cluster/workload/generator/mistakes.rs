@@ -1,17 +1,23 @@
-//! A program that sends requests which must fail: those beyond its permissions, invalid ones, and oversized ones.
+//! Calls that must fail in every state: those beyond its permissions, invalid ones, and oversized ones.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_cluster::Client;
-use rivven_cluster::id::{LogIndex, NodeId, PeerName};
-use rivven_cluster::node::{Caller, Limits, Reply, Request};
+use rivven_cluster::access::{Access, Grant, Principal, Resource, Revocation};
+use rivven_cluster::client::{ClientSession, NewTopic, ProducerSettings, StartAt};
+use rivven_cluster::id::{LogIndex, NodeId, Offset, PeerName};
+use rivven_cluster::node::{Limits, Reply, Request};
 use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata, Recovery, TopicSpec};
+use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::raft::Step;
+use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
-use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use super::caller::{Caller, Made};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::records::choose;
+use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 use crate::cluster::world::identities::node_id;
 
 /// An ID that no node of a run has.
@@ -20,28 +26,23 @@ const STRANGER: u64 = 9999;
 /// What was sent, and whether it succeeded. It is `None` if the outcome is unknown.
 type Attempt = Option<(String, bool)>;
 
-/// Sends such requests while faults occur.
-pub(super) async fn commit(actor: Actor) {
-    let (client, operator) = (actor.open(Caller::Client), actor.open(Caller::Operator));
-    while actor.phase() == Phase::Faults {
-        let attempt = match actor.below(12) {
-            0..3 => trespass(&actor, &client).await,
-            3..5 => change_members(&actor, &operator).await,
-            5..7 => change_metadata(&actor, &client, unpermitted).await,
-            7..10 => change_metadata(&actor, &operator, invalid).await,
-            10 => oversize(&actor, &client).await,
-            _ => use_ended_session(&actor, &client).await,
-        };
-        match attempt {
-            Some((what, true)) => {
-                actor.report(WorkloadEvent::Violated(Rule::Clients, format!("{what} succeeded")))
-            }
-            Some((_, false)) => actor.reach(Mark::BlunderRejected),
-            None => {}
-        }
-        actor.pause(50, 500).await;
-        actor.rest(Traffic::Log).await;
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
+    let (what, has_succeeded) = match (actor.below(12), caller.is_operator) {
+        (0..3, false) => trespass(actor, client).await?,
+        (0..3, true) => change_members(actor, client).await?,
+        (3..6, false) => change_metadata(actor, client, unpermitted).await?,
+        (3..6, true) => change_metadata(actor, client, invalid).await?,
+        (6, _) => oversize(actor, client).await?,
+        (7, _) => use_ended_session(actor, client).await?,
+        (8, _) => change_policy(actor, client).await?,
+        (_, _) => use_topic(actor, caller.manager().await?).await?,
+    };
+    if has_succeeded {
+        actor.report(WorkloadEvent::Violated(Rule::Clients, format!("{what} succeeded")));
     }
+    actor.reach(Mark::BlunderRejected);
+    Some(())
 }
 
 /// Returns one of the members, and the address of the leader.
@@ -119,7 +120,7 @@ fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
         Command::CreateTopic { spec, assignments }
     };
     Some(match actor.below(7) {
-        0 => topic("..", vec![vec![node]]),
+        0 => topic(actor.pick(["", ".", "..", "a b", "ä", &"a".repeat(250)])?, vec![vec![node]]),
         1 => topic("blunder", Vec::new()),
         2 => topic("blunder", vec![vec![node, node]]),
         3 => topic("blunder", vec![vec![node_id(STRANGER)]]),
@@ -143,6 +144,45 @@ async fn oversize(actor: &Actor, client: &Client) -> Attempt {
 
 async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
     let session = client.open_session(draw_lifetime(actor)).await.ok()?;
-    session.end().await.ok()?;
+    ClientSession::end(&session).await.ok()?;
     Some(("the renewal of a session that has ended".to_owned(), session.renew().await.is_ok()))
+}
+
+async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
+    let operator = Principal::from(node::Caller::Operator);
+    let long = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
+    let (what, result) = match actor.below(4) {
+        0 => ("restricting the operator", client.restrict(operator, Vec::new()).await),
+        1 => ("revoking the operator", client.revoke(Revocation::Name(operator)).await),
+        2 => {
+            ("revoking a node", client.revoke(Revocation::Name(node::Caller::Node(node_id(1)).into())).await)
+        }
+        _ => ("a grant for a long prefix", client.restrict("absent.client".parse().ok()?, vec![long]).await),
+    };
+    Some((what.to_owned(), result.is_ok()))
+}
+
+async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
+    let (topic, number) = choose(actor, &manager)?;
+    let settings = ProducerSettings { timeout: actor.timeout(), ..ProducerSettings::default() };
+    let producer = Producer::new(Arc::clone(&manager), &topic, settings);
+    let record = |length| Record { key: None, value: vec![0; length].into() };
+    let beyond = Offset::new(actor.pick([1 << 40, u64::MAX])?);
+    let mut consumer = Consumer::new(Arc::clone(&manager), &topic, number, StartAt::Offset(beyond));
+    let count = actor.pick([0, u32::MAX])?;
+    let (what, has_succeeded) = match actor.below(7) {
+        0 => ("a record for an unknown partition", producer.send_to(u32::MAX, record(1)).await.is_ok()),
+        1 => ("a record of 16 MiB", Producer::send(&producer, record(16 << 20)).await.is_ok()),
+        2 => {
+            ("a batch without records", producer.send_batch(number, OpaqueBatch::new(1, 0, "")).await.is_ok())
+        }
+        3 => ("a read beyond the end", consumer.next().await.is_ok()),
+        4 => ("a deletion beyond the end", consumer.delete_before(beyond).await.is_ok()),
+        5 => ("adding an invalid number of partitions", manager.add_partitions(&topic, count).await.is_ok()),
+        _ => (
+            "a topic with an invalid number of partitions",
+            manager.create_topic(NewTopic::new("blunder", count)).await.is_ok(),
+        ),
+    };
+    Some((what.to_owned(), has_succeeded))
 }

@@ -1,0 +1,49 @@
+//! (Ours) Passes the committed log and the results of calls to the [model](super::model), and records its verdicts.
+
+use std::sync::Arc;
+
+use rivven_cluster::raft::Entry;
+
+use super::model::{Claim, Replayed, State, Topics, When};
+use super::{Checkers, Exemption, Restored, Rule};
+
+impl Checkers {
+    /// Records what the result of a call says about the cluster.
+    pub(crate) fn claimed(&mut self, claim: Claim) {
+        if let Some(model) = &mut self.model {
+            model.claim(claim, self.last);
+        }
+    }
+
+    /// Claims that a backup has the topics of its last index.
+    pub(super) fn claim_backup(&mut self, restored: &Restored) {
+        let topics = Topics::of(&restored.metadata);
+        let what = format!("a backup has {topics:?}");
+        let holds = Arc::new(move |state: &State| Some(*state.topics == topics));
+        self.claimed(Claim { when: When::At(restored.last), what, holds });
+    }
+
+    /// Lets the model read an entry that the other checkers have applied.
+    pub(super) fn advance_model(&mut self, entry: Entry) {
+        let Some(model) = &mut self.model else { return };
+        let replayed = Replayed {
+            cluster: self.copies.state_at(entry.at.index),
+            ordered: self.copies.ordered(),
+            members: self.committed.members_at(entry.at.index),
+            coordination: self.coordination.as_ref(),
+        };
+        let verdict = model.committed(entry, &replayed);
+        self.note(verdict);
+    }
+
+    /// Judges the claims about a branch of the log that has ended.
+    pub(super) fn judge_claims(&mut self) {
+        let Some(model) = &mut self.model else { return };
+        for verdict in model.judge(&self.commands) {
+            match verdict {
+                Some(verdict) => self.judge(Rule::Model, verdict),
+                None => self.exempt(Exemption::IncompleteLog),
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! (Ours) The state of the built-in application: one ledger that no fault reaches, and the timers that were set.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::Replicated as _;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::own_command;
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::state_machine::Context;
+use rivven_cluster::wire::codec;
+
+use crate::cluster::scenario::conditions::Program;
+use crate::cluster::workload::app::{Executed, Ticket};
+use crate::cluster::workload::ledger::{Command, Ledger};
+
+#[derive(Clone)]
+pub(crate) struct Accounts {
+    /// First version of the application that has the ledger.
+    since: u16,
+    pub(crate) ledger: Ledger<2>,
+    /// The last command, with its index and its result.
+    pub(crate) last: Option<(LogIndex, Command, u64)>,
+    /// Deadlines of the alarms. Those that have passed may have rung, and the others must be pending.
+    pub(crate) deadlines: BTreeSet<Duration>,
+}
+
+impl Accounts {
+    pub(super) fn new(program: Program) -> Accounts {
+        let since = if program == Program::MapUpgrade { 2 } else { 1 };
+        Accounts { since, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
+    }
+
+    /// Decodes a command, if it is for the ledger and the version in force has it.
+    pub(super) fn command_in(&self, executed: &Executed) -> Option<Command> {
+        let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
+        let (needs, command): (u16, Command) =
+            codec::decode(bare.strip_prefix(&own_command(&[])[..])?).ok()?;
+        (needs.max(self.since) <= executed.version).then_some(command)
+    }
+
+    /// Applies a command. Its cluster time is unknown if the model lacks its state.
+    pub(super) fn apply(&mut self, executed: &Executed, command: Command, time: Option<Duration>) {
+        if let (Command::Alarm(millis), Some(time)) = (&command, time) {
+            self.deadlines = self.deadlines.split_off(&time);
+            self.deadlines.insert(time + Duration::from_millis(*millis));
+        }
+        let mut context = Context::new(executed.index, FEATURE_LEVEL);
+        context.version = executed.version;
+        self.last = Some((executed.index, command.clone(), self.ledger.apply(&context, command)));
+    }
+}

@@ -1,0 +1,34 @@
+//! (Ours) What the result of a call says about the states of the model.
+
+use std::sync::Arc;
+
+use rivven_cluster::id::LogIndex;
+
+use super::state::State;
+
+/// Returns whether a state explains a result, or `None` if it lacks the part in question.
+type Predicate = dyn Fn(&State) -> Option<bool> + Send + Sync;
+
+#[derive(Clone)]
+pub(crate) struct Claim {
+    pub(crate) when: When,
+    /// The call and its result, for a violation.
+    pub(crate) what: String,
+    pub(crate) holds: Arc<Predicate>,
+}
+
+/// The states of which a claim must hold.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum When {
+    /// The one whose index is part of the result.
+    At(LogIndex),
+    /// Any from this index until the call returns. For a linearizable call, it is the commit index when the call began.
+    Since(LogIndex),
+    /// None, not even a later one, because the call has failed for certain.
+    Never,
+}
+
+impl When {
+    /// Any state so far, for a result that may be stale.
+    pub(crate) const EARLIER: When = When::Since(LogIndex::new(0));
+}

@@ -1,0 +1,202 @@
+//! (Ours) One sequential model of the committed log, which decides what each call of a client may return.
+//!
+//! ```text
+//!   committed log ─► one State for each index ─┐
+//!                                              ├─► does a state between the call and its return explain the result?
+//!   call, result ─► Claim ─────────────────────┘
+//! ```
+//!
+//! Topics, tokens, timers, keys and sessions are implemented from the manual, independently of the library. The placement of
+//! partitions, the members and the access policy are the library's own types, which other rules check. Records are in logs of
+//! their own, whose model is [`Records`](super::Records).
+
+mod accounts;
+mod claim;
+mod state;
+mod tokens;
+mod topics;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::raft::{BIRTH, Entry, Membership};
+use rivven_cluster::session::{Ordered, time_in};
+
+use self::accounts::Accounts;
+pub(crate) use self::claim::{Claim, When};
+pub(crate) use self::state::State;
+use self::tokens::Tokens;
+pub(crate) use self::topics::Topics;
+use super::coordination::Coordination;
+use super::state_machine_safety::StateMachineSafety;
+use super::{Rule, Verdict, broken};
+use crate::cluster::scenario::conditions::Program;
+
+/// The states of one branch of the log, and the claims about them.
+#[derive(Clone)]
+pub(super) struct Model {
+    program: Program,
+    /// Last index that was read.
+    read: LogIndex,
+    time: Duration,
+    tokens: Option<Arc<Tokens>>,
+    states: BTreeMap<LogIndex, State>,
+    /// Each claim, with the last index of the longest log when its call returned.
+    claims: Vec<(Claim, LogIndex)>,
+}
+
+/// What the other checkers know after a committed entry.
+pub(super) struct Replayed<'a> {
+    /// `None` while an earlier entry is missing.
+    pub(super) cluster: Option<&'a ClusterState>,
+    pub(super) ordered: Option<&'a Ordered>,
+    pub(super) members: &'a Membership,
+    pub(super) coordination: Option<&'a Coordination>,
+}
+
+impl Model {
+    /// Creates the model of a log that continues after `base`. No token survives a recovery or a restore.
+    pub(super) fn new(program: Program, base: LogIndex) -> Model {
+        let tokens = Some(Arc::default());
+        Model {
+            program,
+            read: base,
+            time: Duration::ZERO,
+            tokens,
+            states: BTreeMap::new(),
+            claims: Vec::new(),
+        }
+    }
+
+    /// Begins the branch of a survivor.
+    pub(super) fn continues_alone(&mut self, base: LogIndex) {
+        *self = Model::new(self.program, base);
+    }
+
+    /// Derives the state after an entry, and checks the library's result if that is a command about topics.
+    pub(super) fn committed(&mut self, entry: Entry, replayed: &Replayed<'_>) -> Verdict {
+        let index = entry.at.index;
+        if index <= self.read {
+            return Ok(());
+        }
+        if index != self.read.next() {
+            self.tokens = None;
+        }
+        self.read = index;
+        if let Some(command) = entry.command() {
+            self.time = self.time.max(time_in(command).unwrap_or_default().elapsed());
+            if let (Some(tokens), Some(change)) = (&mut self.tokens, tokens::change_in(command)) {
+                Arc::make_mut(tokens).apply(self.time, change);
+            }
+        }
+        let Some(cluster) = replayed.cluster else { return Ok(()) };
+        let previous = self.states.last_key_value().filter(|(last, _)| last.next() == index);
+        let (mut state, verdict) = match previous {
+            Some((_, previous)) => previous.after(entry, cluster, replayed.ordered),
+            None => (State::first(entry, cluster, replayed.ordered), Ok(())),
+        };
+        state.tokens.clone_from(&self.tokens);
+        state.update(replayed.members, replayed.coordination);
+        self.states.insert(index, state);
+        verdict
+    }
+
+    pub(super) fn claim(&mut self, claim: Claim, last: LogIndex) {
+        self.claims.push((claim, last));
+    }
+
+    /// Judges all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
+    pub(super) fn judge(&mut self, commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
+        // The rows that a survivor has adopted do not follow from its log.
+        if commands.adopted.is_none() {
+            self.add_accounts(commands);
+        }
+        self.claims.iter().map(|(claim, last)| self.judge_claim(claim, *last)).collect()
+    }
+
+    fn add_accounts(&mut self, commands: &StateMachineSafety) {
+        let mut accounts = Arc::new(Accounts::new(self.program));
+        let mut commands = commands.in_order().peekable();
+        for (index, state) in &mut self.states {
+            while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
+                if let Some(command) = accounts.command_in(executed) {
+                    let time = (executed.index == *index).then_some(state.time);
+                    Arc::make_mut(&mut accounts).apply(executed, command, time);
+                }
+            }
+            state.accounts = Some(Arc::clone(&accounts));
+        }
+    }
+
+    fn judge_claim(&self, Claim { when, what, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
+        let (from, until) = match *when {
+            When::At(index) if index > last => {
+                return Some(broken(
+                    Rule::Model,
+                    format!("{what} for index {index}, but all logs end at {last}"),
+                ));
+            }
+            When::At(index) => (index, index),
+            When::Since(from) => (from.max(BIRTH.index.next()).min(last), last),
+            When::Never => {
+                let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
+                else {
+                    return Some(Ok(()));
+                };
+                return Some(broken(Rule::Model, format!("{what}, but has taken effect at index {index}")));
+            }
+        };
+        let mut refuted = 0;
+        for (_, state) in self.states.range(from..=until).rev() {
+            match holds(state) {
+                Some(true) => return Some(Ok(())),
+                Some(false) => refuted += 1,
+                None => {}
+            }
+        }
+        (refuted > until.value() - from.value()).then(|| {
+            broken(Rule::Model, format!("{what}, which no state from index {from} to {until} explains"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::log_matching::tests::entry;
+    use super::*;
+
+    /// Judges the claim that a state has index 3, in a log with the entries 2 to 5 and 7.
+    fn is_accepted(when: When, last: u64) -> Option<bool> {
+        let mut model = Model::new(Program::Map, BIRTH.index);
+        let cluster = Some(&ClusterState::default());
+        let replayed =
+            Replayed { cluster, ordered: None, members: &Membership::default(), coordination: None };
+        for index in [2, 3, 4, 5, 7] {
+            model.committed(entry(index, 2, ""), &replayed).unwrap();
+        }
+        let holds = Arc::new(|state: &State| Some(state.entry.at.index == LogIndex::new(3)));
+        model.claim(Claim { when, what: String::new(), holds }, LogIndex::new(last));
+        model.judge(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
+    }
+
+    #[test]
+    fn result_needs_a_state_between_its_call_and_its_return() {
+        assert_eq!(is_accepted(When::Since(LogIndex::new(3)), 5), Some(true));
+        assert_eq!(is_accepted(When::Since(LogIndex::new(4)), 5), Some(false));
+        assert_eq!(is_accepted(When::Since(LogIndex::new(2)), 2), Some(false));
+        assert_eq!(is_accepted(When::At(LogIndex::new(4)), 5), Some(false));
+    }
+
+    #[test]
+    fn failed_call_takes_no_effect_even_after_its_return() {
+        assert_eq!(is_accepted(When::Never, 2), Some(false));
+    }
+
+    #[test]
+    fn claim_across_a_missing_entry_is_not_judged() {
+        assert_eq!(is_accepted(When::Since(LogIndex::new(4)), 7), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! (Ours) The state of a cluster at one index of its log. Consecutive states share the parts that are equal.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_cluster::access::Policy;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{self, Range};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::raft::{Entry, Membership};
+use rivven_cluster::session::Ordered;
+
+use super::accounts::Accounts;
+use super::tokens::Tokens;
+use super::topics::Topics;
+use crate::cluster::checkers::Verdict;
+use crate::cluster::checkers::coordination::Coordination;
+
+/// A part is `None` if an entry that it depends on is missing, or if the run does not use it.
+#[derive(Clone)]
+pub(crate) struct State {
+    /// The entry that has led to it.
+    pub(crate) entry: Entry,
+    /// That entry's command and result, if it is about the metadata.
+    pub(crate) ordered: Option<Arc<Ordered>>,
+    /// Cluster time.
+    pub(crate) time: Duration,
+    pub(crate) members: Arc<Membership>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) topics: Arc<Topics>,
+    pub(crate) tokens: Option<Arc<Tokens>>,
+    pub(crate) accounts: Option<Arc<Accounts>>,
+    /// Lifetime of each open session.
+    pub(crate) sessions: Option<Arc<BTreeMap<LogIndex, Duration>>>,
+    /// The keys, which include locks and consumer groups.
+    keys: Option<Arc<BTreeMap<Bytes, kv::Entry>>>,
+}
+
+impl State {
+    /// Creates a state whose predecessor is unknown.
+    pub(super) fn first(entry: Entry, cluster: &ClusterState, ordered: Option<&Ordered>) -> State {
+        State {
+            entry,
+            ordered: ordered.cloned().map(Arc::new),
+            time: cluster.time().elapsed(),
+            members: Arc::default(),
+            metadata: Arc::new(cluster.metadata().clone()),
+            policy: Arc::new(cluster.policy().clone()),
+            topics: Arc::new(Topics::of(cluster.metadata())),
+            tokens: None,
+            accounts: None,
+            sessions: None,
+            keys: None,
+        }
+    }
+
+    /// Returns the next state, and whether the library agrees with its topics.
+    pub(super) fn after(
+        &self,
+        entry: Entry,
+        cluster: &ClusterState,
+        ordered: Option<&Ordered>,
+    ) -> (State, Verdict) {
+        let time = cluster.time().elapsed();
+        let mut next = State { entry, ordered: ordered.cloned().map(Arc::new), time, ..self.clone() };
+        if *next.policy != *cluster.policy() {
+            next.policy = Arc::new(cluster.policy().clone());
+        }
+        let Some(ordered) = ordered else { return (next, Ok(())) };
+        next.metadata = Arc::new(cluster.metadata().clone());
+        let verdict = Arc::make_mut(&mut next.topics).follow(ordered, cluster.metadata());
+        (next, verdict)
+    }
+
+    /// Takes over the parts that other checkers derive from the log.
+    pub(super) fn update(&mut self, members: &Membership, coordination: Option<&Coordination>) {
+        if *self.members != *members {
+            self.members = Arc::new(members.clone());
+        }
+        let coordination = coordination.filter(|coordination| coordination.is_complete());
+        self.sessions = coordination.map(|it| share(self.sessions.take(), it.sessions()));
+        self.keys = coordination.map(|it| share(self.keys.take(), it.keys()));
+    }
+
+    pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(&Bytes, &kv::Entry)>> {
+        Some(self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key)).collect())
+    }
+
+    pub(crate) fn has_value(&self, key: &[u8], value: Option<&Bytes>) -> Option<bool> {
+        Some(self.keys.as_ref()?.get(key).map(|entry| &entry.value) == value)
+    }
+}
+
+/// Returns a map with these entries, which is the previous one if they have not changed.
+fn share<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
+    previous: Option<Arc<BTreeMap<K, V>>>,
+    entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
+) -> Arc<BTreeMap<K, V>> {
+    let is_same = |map: &Arc<BTreeMap<K, V>>| {
+        map.len() == entries.clone().count() && map.iter().zip(entries.clone()).all(|(old, new)| old == new)
+    };
+    previous
+        .filter(is_same)
+        .unwrap_or_else(|| Arc::new(entries.map(|(key, value)| (key.clone(), value.clone())).collect()))
+}

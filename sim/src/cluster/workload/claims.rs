@@ -1,0 +1,45 @@
+//! Lets a program state what the result of a call implies.
+
+use core::fmt::Debug;
+use core::panic::Location;
+use std::sync::Arc;
+
+use super::stage::{Actor, WorkloadEvent};
+use crate::cluster::checkers::{Claim, Rule, State, When};
+
+impl Actor {
+    /// Returns the states that can explain a linearizable call which begins now.
+    pub(super) fn meanwhile(&self) -> When {
+        When::Since(self.moment().committed)
+    }
+
+    /// Asks the model whether its states explain a result.
+    #[track_caller]
+    pub(super) fn claim<T: Debug + Send + Sync + 'static>(
+        &self,
+        when: When,
+        result: T,
+        holds: impl Fn(&T, &State) -> Option<bool> + Send + Sync + 'static,
+    ) {
+        let what = self.describe(&result);
+        let holds = Arc::new(move |state: &State| holds(&result, state));
+        self.report(WorkloadEvent::Claimed(Claim { when, what, holds }));
+    }
+
+    /// Checks something that is true of a result in every state.
+    #[track_caller]
+    pub(super) fn require(&self, is_right: bool, result: impl Debug) {
+        if !is_right {
+            self.report(WorkloadEvent::Violated(Rule::Model, self.describe(&result)));
+        }
+    }
+
+    #[track_caller]
+    fn describe(&self, result: &dyn Debug) -> String {
+        format!(
+            "at {} ms, the call before {} has returned {result:?}",
+            self.millis_elapsed(),
+            Location::caller()
+        )
+    }
+}

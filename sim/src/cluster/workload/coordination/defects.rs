@@ -1,0 +1,53 @@
+//! The programs that trigger the defects of the ledger.
+
+use core::time::Duration;
+
+use rivven_cluster::node::Caller;
+use tokio::time::sleep;
+
+use crate::cluster::workload::ledger::{Command, Encoding, Ledger};
+use crate::cluster::workload::recorded::{poison, probe};
+use crate::cluster::workload::stage::Actor;
+use crate::kit::faults::Window;
+
+/// Interval between the commands that trigger a defect.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Makes the state of the ledger undecodable for the time of a fault.
+pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Window) {
+    let client = actor.open(Caller::Client);
+    let ledger = client.typed::<Ledger<2>>();
+    actor.wait_until(window.begins).await;
+    while actor.millis_elapsed() < window.ends {
+        if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
+            actor.count(&window);
+            actor.wait_until(window.ends).await;
+        }
+        sleep(INTERVAL).await;
+    }
+    while !actor.is_over() && ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_err() {
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Sends the commands for which a node returns wrong results during a fault.
+pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Window) {
+    let client = actor.open(Caller::Client);
+    actor.wait_until(window.begins).await;
+    while actor.millis_elapsed() < window.ends {
+        actor.demand(client.propose(probe())).await;
+        sleep(INTERVAL).await;
+    }
+    // The node may have passed its state on in a snapshot.
+    let repair = || async { client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await };
+    while actor.shape().diverges_silently && !actor.is_over() && repair().await.is_err() {
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Sends the command that makes the state machines fail.
+pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
+    let client = actor.open(Caller::Client);
+    actor.wait_until(window.begins).await;
+    actor.demand(client.propose(poison())).await;
+}

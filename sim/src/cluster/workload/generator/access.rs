@@ -1,0 +1,84 @@
+//! Reads the access policy and the sessions, and changes the access of a client that never connects.
+//!
+//! The [tenants](crate::cluster::workload::tenants) test what the policy permits.
+
+use rivven_cluster::access::{Access, Grant, Principal, Resource, Revocation};
+use rivven_cluster::session::SessionSelector;
+
+use super::caller::{Caller, Made};
+
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let absent: Principal = "absent.client".parse().expect("a valid name");
+    let Caller { actor, client, .. } = &*caller;
+    let meanwhile = actor.meanwhile();
+    match actor.below(8) {
+        0 => {
+            let policy = caller.privileged(actor.call(client.policy()).await)?;
+            actor.claim(meanwhile, policy, |policy, state| Some(*policy == *state.policy));
+        }
+        1 => {
+            let grants = actor.call(client.own_grants()).await.ok()?;
+            actor.require(grants.is_none(), grants);
+        }
+        2 => {
+            let is_seen = actor.call(client.has_seen(Revocation::Name(absent))).await.ok()?;
+            actor.require(!is_seen, is_seen);
+        }
+        3 | 4 if actor.shape().uses_transactions() => {
+            let sessions = caller.privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
+            actor.claim(meanwhile, sessions, |sessions, state| {
+                Some(sessions.iter().map(|it| (&it.id, &it.lifetime)).eq(state.sessions.as_ref()?.iter()))
+            });
+        }
+        _ => change(caller, absent).await?,
+    }
+    Some(())
+}
+
+async fn change(caller: &Caller, name: Principal) -> Made {
+    let Caller { actor, client, .. } = caller;
+    let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
+    let (grants, revocation, meanwhile) = (vec![grant.clone()], Revocation::Name(name), actor.meanwhile());
+    let way = actor.pick([
+        Way::Restrict,
+        Way::Grant,
+        Way::Withdraw,
+        Way::Unrestrict,
+        Way::Revoke,
+        Way::Reinstate,
+    ])?;
+    let change = async {
+        match way {
+            Way::Restrict => client.restrict(name, grants).await,
+            Way::Grant => client.grant(name, grants).await,
+            Way::Withdraw => client.withdraw(name, grants).await,
+            Way::Unrestrict => client.unrestrict(name).await,
+            Way::Revoke => client.revoke(revocation).await,
+            Way::Reinstate => client.reinstate(revocation).await,
+        }
+    };
+    caller.privileged(actor.call(change).await)?;
+    actor.claim(meanwhile, way, move |way, state| {
+        let grants = state.policy.grants_of(&name);
+        let is_revoked = state.policy.revocations().any(|it| *it == revocation);
+        Some(match way {
+            Way::Restrict => grants == Some(core::slice::from_ref(&grant)),
+            Way::Grant => grants.is_none_or(|grants| grants.contains(&grant)),
+            Way::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),
+            Way::Unrestrict => grants.is_none(),
+            Way::Revoke => is_revoked,
+            Way::Reinstate => !is_revoked,
+        })
+    });
+    Some(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Restrict,
+    Grant,
+    Withdraw,
+    Unrestrict,
+    Revoke,
+    Reinstate,
+}

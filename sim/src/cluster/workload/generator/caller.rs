@@ -1,0 +1,101 @@
+//! A client of the generator, with the objects that it has opened and what it has learned.
+
+use core::fmt::Debug;
+use std::sync::Arc;
+
+use rivven_cluster::client::{ClientError, ClientSession, PartitionSettings};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::quic::JoinToken;
+use rivven_cluster::{Client, PartitionManager, node};
+
+use crate::cluster::workload::records::share;
+use crate::cluster::workload::stage::{Actor, draw_lifetime};
+
+/// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
+pub(super) type Made = Option<()>;
+
+pub(super) struct Caller {
+    pub(super) actor: Actor,
+    pub(super) client: Client,
+    pub(super) is_operator: bool,
+    manager: Option<Arc<PartitionManager>>,
+    /// An index that the manager's copy of the metadata has reached.
+    pub(super) seen: LogIndex,
+    session: Option<Arc<ClientSession>>,
+    pub(super) tokens: Vec<JoinToken>,
+    serial: u32,
+}
+
+impl Caller {
+    pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
+        let client = open(&actor, is_operator);
+        let serial = u32::try_from(actor.number + 1).expect("a run has few programs") * 100_000;
+        Caller {
+            actor,
+            client,
+            is_operator,
+            manager,
+            seen: LogIndex::default(),
+            session: None,
+            tokens: Vec::new(),
+            serial,
+        }
+    }
+
+    /// Continues with a client that knows nothing about the cluster yet.
+    pub(super) fn reconnect(&mut self) {
+        self.client = open(&self.actor, self.is_operator);
+        self.manager = None;
+        self.session = None;
+    }
+
+    /// Returns a large number that no other call of the run uses. The model recognizes the effect of a call by it.
+    pub(super) fn unique(&mut self) -> u32 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
+        if self.manager.is_none() {
+            self.seen = self.actor.moment().committed;
+            let opened = PartitionManager::open(self.client.clone(), PartitionSettings::default());
+            self.manager = self.actor.call(opened).await.ok().map(share);
+        }
+        self.manager.clone()
+    }
+
+    pub(super) fn knows_topics(&self) -> bool {
+        self.manager
+            .as_ref()
+            .is_some_and(|manager| manager.with_metadata(|metadata| metadata.partitions() > 0))
+    }
+
+    /// Returns its session, which may have expired.
+    pub(super) async fn session(&mut self) -> Option<Arc<ClientSession>> {
+        if self.session.is_none() {
+            let opened = self.client.open_session(draw_lifetime(&self.actor));
+            self.session = self.actor.call(opened).await.ok().map(Arc::new);
+        }
+        self.session.clone()
+    }
+
+    /// Returns whether a write that has failed may have taken effect. Forgets a session that has expired.
+    pub(super) fn may_have_written(&mut self, error: &ClientError) -> bool {
+        if *error == ClientError::SessionExpired {
+            self.session = None;
+        }
+        matches!(error, ClientError::Unknown(_))
+    }
+
+    /// Returns the result of a call that must fail without an operator certificate.
+    #[track_caller]
+    pub(super) fn privileged<T: Debug, E>(&self, result: Result<T, E>) -> Option<T> {
+        let value = result.ok()?;
+        self.actor.require(self.is_operator, &value);
+        Some(value)
+    }
+}
+
+fn open(actor: &Actor, is_operator: bool) -> Client {
+    actor.open(if is_operator { node::Caller::Operator } else { node::Caller::Client })
+}

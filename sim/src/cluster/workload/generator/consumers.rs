@@ -1,0 +1,226 @@
+//! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition judge their results.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use rivven_cluster::client::{ConsumeFailure, Discontinuity, RecordPosition, StartAt};
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::partition::replicas::exchange::FENCING;
+use rivven_cluster::time::WallSeconds;
+use rivven_cluster::{Consumer, PartitionManager};
+use tokio::time::Instant;
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{ClientResponse, Needs, Rule};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::records::{choose, report_records};
+use crate::cluster::workload::stage::{Actor, WorkloadEvent};
+
+/// The consumers of one caller, by their topic and partition.
+#[derive(Default)]
+pub(super) struct Consumers(BTreeMap<(String, u32), CheckedConsumer>);
+
+/// A consumer, with the offset of the record that it must return next.
+struct CheckedConsumer {
+    consumer: Consumer,
+    needs: Needs,
+    due: Option<Offset>,
+    /// Partition of the offset to which it has last moved. The topic may have been replaced since.
+    sought_in: Option<PartitionId>,
+    /// An offset that was committed at this time.
+    seen: Option<(Instant, Offset)>,
+    /// The first record of a recent read, by its partition, offset and timestamp.
+    sample: Option<(PartitionId, Offset, WallSeconds)>,
+}
+
+impl Consumers {
+    /// Makes a call with the consumer of a random partition.
+    pub(super) async fn call(&mut self, caller: &mut Caller) -> Made {
+        let manager = caller.manager().await?;
+        let actor = &caller.actor;
+        let (topic, number) = choose(actor, &manager)?;
+        let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest])?;
+        let reading = self.0.entry((topic.clone(), number)).or_insert_with(|| CheckedConsumer {
+            consumer: Consumer::new(Arc::clone(&manager), &topic, number, start),
+            needs: Needs::Topic(topic.clone()),
+            due: None,
+            sought_in: None,
+            seen: None,
+            sample: None,
+        });
+        match (actor.below(20), Consumer::position(&reading.consumer).cloned()) {
+            (0, Some(position)) => reading.consumer = Consumer::resume(manager, &topic, position),
+            (1, Some(position)) => {
+                let offset = Offset::new(actor.below(position.offset().value() + 1));
+                reading.consumer.seek(StartAt::Offset(offset));
+                reading.due = Some(offset);
+                reading.sought_in = Some(position.partition());
+            }
+            (2, _) => reading.offsets(actor).await?,
+            (3, Some(position)) => reading.search(actor, &manager, position.offset()).await,
+            (4, Some(position)) => reading.delete(actor, &manager, &topic, &position).await,
+            (5 | 6, Some(position)) => reading.read_batches(actor, &position).await?,
+            (_, _) => reading.read(actor).await,
+        }
+        Some(())
+    }
+}
+
+/// Checks whether all records of the run are written at the feature level of fencing and tombstones.
+fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
+    actor.shape().upgrade_at == 0 && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
+}
+
+impl CheckedConsumer {
+    async fn offsets(&mut self, actor: &Actor) -> Made {
+        let offsets = actor.call_with(self.needs.clone(), self.consumer.offsets()).await.ok()?;
+        self.check_topic(actor);
+        actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
+        let partition = Consumer::partition(&self.consumer)?;
+        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start: offsets.start }));
+        Some(())
+    }
+
+    async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> Made {
+        let read = self.consumer.next_batches(actor.millis(0, 200));
+        let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
+        let from = self.due.replace(batches.last()?.end()).unwrap_or(position.offset());
+        actor.require(self.consumer.is_checked(), &batches);
+        actor.report(WorkloadEvent::Told(ClientResponse::Read {
+            partition: position.partition(),
+            from,
+            batches,
+        }));
+        Some(())
+    }
+
+    /// Deletes records that were read. Without tombstones, it waits until their producers have stopped retrying.
+    async fn delete(
+        &mut self,
+        actor: &Actor,
+        manager: &Arc<PartitionManager>,
+        topic: &str,
+        position: &RecordPosition,
+    ) {
+        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), position.offset()));
+        let read = match has_fencing(actor, manager) {
+            true => position.offset(),
+            false if seen_at.elapsed() > actor.shape().retries_within() => old.min(position.offset()),
+            false => return,
+        };
+        self.seen = None;
+        let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
+        actor.report(WorkloadEvent::Told(ClientResponse::MayDelete {
+            partition: position.partition(),
+            before,
+        }));
+        let deleted = if actor.one_in(2) {
+            let deleted = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
+            deleted.inspect(|_| self.check_topic(actor))
+        } else {
+            actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
+        };
+        if let Ok(start) = deleted {
+            actor.report(WorkloadEvent::Told(ClientResponse::Trimmed {
+                partition: position.partition(),
+                start,
+            }));
+            actor.reach(Mark::RecordsDeleted);
+        }
+    }
+
+    /// Searches for the timestamp of a record that was read, or for an offset before `end`.
+    async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
+        if let Some((partition, offset, time)) =
+            self.sample.filter(|_| has_fencing(actor, manager) && actor.one_in(2))
+        {
+            let needs = self.needs.clone();
+            let found = match actor.one_in(2) {
+                true => {
+                    actor
+                        .call_with(
+                            needs,
+                            self.consumer.offset_at_time(UNIX_EPOCH + Duration::from_secs(time.unix())),
+                        )
+                        .await
+                }
+                false => actor.call_with(needs, self.consumer.offset_at(time)).await,
+            };
+            if let Some(found) =
+                found.ok().filter(|found| offset < *found && self.consumer.partition() == Some(partition))
+            {
+                actor.report(WorkloadEvent::Told(ClientResponse::Skipped { partition, found }));
+            }
+            return;
+        }
+        let old = Offset::new(actor.below(end.value() + 1));
+        let mut wanted = None;
+        let found = self.consumer.find_offset(|batch| {
+            wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
+            old < batch.end()
+        });
+        let found = actor.call_with(self.needs.clone(), found).await;
+        if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
+            let what = format!("a search for the batch at {wanted} has found offset {found}");
+            actor.report(WorkloadEvent::Violated(Rule::Records, what));
+        }
+    }
+
+    /// Checks that the call which has just succeeded was about the topic of the consumer's position.
+    fn check_topic(&self, actor: &Actor) {
+        let own = self.consumer.position().map(RecordPosition::partition);
+        if let Some((own, asked)) = own.zip(self.consumer.partition()).filter(|(own, asked)| own != asked) {
+            let what = format!("a consumer with a position in {own} has used the log of {asked}");
+            actor.report(WorkloadEvent::Violated(Rule::Records, what));
+        }
+    }
+
+    async fn read(&mut self, actor: &Actor) {
+        let read = match actor.one_in(10) {
+            true => actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await,
+            false => {
+                actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await
+            }
+        };
+        let Some(partition) = self.consumer.partition() else { return };
+        match read {
+            Ok(records) => {
+                if let Some((first, due)) =
+                    records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
+                {
+                    let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
+                    actor.report(WorkloadEvent::Violated(Rule::Records, what));
+                }
+                self.due = records.last().map(|last| last.offset.next()).or(self.due);
+                if let Some(first) = records.first().filter(|_| self.sample.is_none() || actor.one_in(4)) {
+                    self.sample = Some((partition, first.offset, first.time));
+                }
+                report_records(actor, partition, &records);
+            }
+            Err(failure) if failure.denial().is_some() => {}
+            Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
+            Err(_) => {
+                self.due = None;
+                let skipped = self.consumer.skip_to_valid();
+                if !matches!(skipped, Some(Discontinuity::Deleted { .. })) {
+                    // The offset may belong to a newer record now.
+                    self.seen = None;
+                }
+                match skipped {
+                    Some(Discontinuity::Deleted { start, .. }) => {
+                        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }))
+                    }
+                    Some(Discontinuity::Differs { .. })
+                        if self.sought_in.take().is_none_or(|sought| sought == partition) =>
+                    {
+                        actor.report(WorkloadEvent::Told(ClientResponse::Diverged(partition)))
+                    }
+                    Some(_) => {}
+                    None => self.consumer.seek(StartAt::Earliest),
+                }
+            }
+        }
+    }
+}

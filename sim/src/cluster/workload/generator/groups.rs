@@ -1,0 +1,133 @@
+//! Calls about consumer groups: reads any group, and joins, rewinds and deletes one of the generator's own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rivven_cluster::client::{GroupEvent, GroupKeys, GroupPositions, GroupSettings, RecordPosition, StartAt};
+use rivven_cluster::id::Offset;
+use rivven_cluster::{GroupConsumer, PartitionManager};
+use tokio::time::timeout;
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{Needs, State, When};
+use crate::cluster::workload::formats::GROUP;
+use crate::cluster::workload::names::FIRST_TOPIC;
+use crate::cluster::workload::records::report_records;
+use crate::cluster::workload::stage::{Actor, draw_lifetime};
+
+/// Name of the group that the generator changes. Its slash must be escaped in the keys.
+const OWN: &str = "spare/group";
+
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let manager = caller.manager().await?;
+    let Caller { actor, client, .. } = &*caller;
+    let name = actor.pick([GROUP, OWN])?;
+    let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
+    let meanwhile = actor.meanwhile();
+    match actor.below(if name == OWN { 8 } else { 3 }) {
+        0 => actor.claim(meanwhile, actor.call(group.committed()).await.ok()?, move |found, state| {
+            Some(positions(state, name)? == *found)
+        }),
+        1 => actor.claim(
+            meanwhile,
+            actor.call(GroupPositions::members(&group)).await.ok()?,
+            move |found, state| {
+                let keys = GroupKeys::new(name, FIRST_TOPIC);
+                let entries = state.entries(&keys.members())?;
+                Some(
+                    entries
+                        .iter()
+                        .flat_map(|(_, entry)| keys.decode_member(&entry.value))
+                        .eq(found.iter().cloned()),
+                )
+            },
+        ),
+        2 => actor.claim(
+            meanwhile,
+            actor.call(GroupPositions::list(client)).await.ok()?,
+            move |found, state| {
+                let listed =
+                    found.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
+                Some(listed == positions(state, name)?.len().min(1))
+            },
+        ),
+        3 => actor.claim(
+            meanwhile,
+            actor.call(GroupPositions::delete(&group)).await.ok()?,
+            |had_any, state| Some(positions(state, OWN)?.is_empty() != *had_any),
+        ),
+        4 | 5 => rewind(actor, &group).await?,
+        _ => visit(actor, manager).await?,
+    }
+    Some(())
+}
+
+async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
+    let (number, offset) = (actor.pick(0..2)?, Offset::new(actor.below(20)));
+    let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
+    let position = actor.call_with(topic(), GroupPositions::find(group, number, start)).await.ok()?;
+    let is_there = start != StartAt::Offset(offset) || position.offset() == offset;
+    actor.require(position.partition().number == number && is_there, (start, &position));
+    let meanwhile = actor.meanwhile();
+    actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;
+    claim_stored(actor, meanwhile, position);
+    Some(())
+}
+
+/// Joins the group, and commits one batch. A member that gets none in time is dropped without being closed.
+async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
+    let meanwhile = actor.meanwhile();
+    let settings = GroupSettings {
+        lifetime: draw_lifetime(actor),
+        begins_at_end: actor.one_in(4),
+        ..GroupSettings::default()
+    };
+    let mut member =
+        actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?;
+    let mut events = GroupConsumer::subscribe(&member);
+    let batch = timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)))
+        .await
+        .ok()?
+        .ok()?;
+    let partition = batch.position.partition();
+    report_records(actor, partition, &batch.records);
+
+    let events = Vec::from_iter(core::iter::from_fn(|| events.try_recv().ok()));
+    actor.require(events.contains(&GroupEvent::Gained(partition.number)), &events);
+    let owned = GroupConsumer::partitions(&member);
+    actor.require(!member.owns(&batch) || owned.contains(&partition.number), &owned);
+    actor.require(
+        member.lag().keys().all(|number| events.contains(&GroupEvent::Gained(*number))),
+        member.lag(),
+    );
+    if actor.one_in(2) {
+        member.finish();
+    }
+    actor.call(member.commit()).await.ok()?;
+    claim_stored(actor, meanwhile, batch.position);
+    actor.call(GroupConsumer::close(member)).await.ok()
+}
+
+#[track_caller]
+fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
+    actor.claim(when, position, |position, state| {
+        let stored = positions(state, OWN)?.remove(&position.partition().number).flatten();
+        Some(
+            stored
+                .is_some_and(|it| (it.partition(), it.offset()) == (position.partition(), position.offset())),
+        )
+    });
+}
+
+fn positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
+    let keys = GroupKeys::new(group, FIRST_TOPIC);
+    let entries = state.entries(&keys.positions())?;
+    entries
+        .iter()
+        .map(|(key, entry)| Some((GroupKeys::parse(key)?.2, keys.decode_position(&entry.value).ok()?)))
+        .collect()
+}
+
+fn topic() -> Needs {
+    Needs::Topic(FIRST_TOPIC.to_owned())
+}

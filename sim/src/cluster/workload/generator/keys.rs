@@ -1,0 +1,140 @@
+//! Calls about single keys, and about the queues of the recipes.
+//!
+//! The [coordination workload](crate::cluster::workload::coordination) has the transactions, watches and contended locks.
+
+use bytes::Bytes;
+use rivven_cluster::client::{ClientError, ClientSession, Queue};
+use rivven_cluster::kv::{Answer, Command, Entry, Range, TRANSACTIONS};
+use rivven_cluster::{Client, Lease, LockGuard};
+use tokio::time::timeout;
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{State, When};
+use crate::cluster::workload::formats::PREFIX;
+use crate::cluster::workload::names::RECIPE;
+use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
+
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let Caller { actor, client, .. } = &*caller;
+    let key = Bytes::from(format!("{PREFIX}note {}", actor.below(2)));
+    let meanwhile = actor.meanwhile();
+    match actor.below(12) {
+        0..4 => write(caller, key).await?,
+        4 => {
+            let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
+            let before = key.clone();
+            actor.claim(meanwhile, existed, move |existed, state| {
+                Some(state.has_value(&before, None)? != *existed)
+            });
+            actor.claim(meanwhile, existed, move |_, state| state.has_value(&key, None));
+        }
+        5 | 6 => {
+            let answered = match actor.one_in(2) {
+                true => actor.call(Client::query(client, key.clone())).await.ok()?,
+                false => actor.call(client.watch_query(key.clone())).await.ok()?,
+            };
+            actor.claim(meanwhile, answered, move |answered, state| {
+                let Ok(Answer::Value(value)) = Answer::decode(&answered.answer) else { return Some(false) };
+                Some(state.entry.at.index == answered.applied && state.has_value(&key, value.as_ref())?)
+            });
+        }
+        7 => {
+            // The client remembers the level, which a restore can lower.
+            actor.call(client.raise_feature_level()).await.ok()?;
+            actor.claim(When::EARLIER, (), |(), state| Some(state.metadata.feature_level() >= TRANSACTIONS));
+        }
+        8 => lock(actor, client).await?,
+        _ => read_queue(actor, client).await?,
+    }
+    Some(())
+}
+
+async fn write(caller: &mut Caller, key: Bytes) -> Made {
+    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
+    let value = Bytes::from(caller.unique().to_string());
+    let command = Command::Put { key: key.clone(), value: value.clone() }.encode();
+    let meanwhile = actor.meanwhile();
+    let written = match actor.below(5) {
+        0 => actor.call(client.put(key.clone(), value.clone())).await,
+        1 => actor.call(Client::propose(client, command)).await.map(|done| done.at),
+        2 => actor.call(ClientSession::propose(&*caller.session().await?, command)).await.map(|done| done.at),
+        _ => {
+            let session = caller.session().await?;
+            let client = ClientSession::client(&session);
+            let expected =
+                actor.call(Client::get(client, key.clone())).await.ok()?.filter(|_| !actor.one_in(3));
+            let written =
+                actor.call(client.compare_and_set(key.clone(), expected.clone(), value.clone())).await;
+            if let Err(ClientError::Conflict(found)) = written.clone() {
+                let key = key.clone();
+                actor.require(found != expected, &found);
+                actor.claim(meanwhile, found, move |found, state| state.has_value(&key, found.as_ref()));
+            }
+            written
+        }
+    };
+    let when = match &written {
+        Ok(at) => When::At(at.index),
+        Err(error) if caller.may_have_written(error) => return None,
+        Err(_) => When::Never,
+    };
+    actor.claim(when, written, move |_, state| state.has_value(&key, Some(&value)));
+    Some(())
+}
+
+/// Takes a lock of the generator, and gives it up together with its lease, or alone.
+async fn lock(actor: &Actor, client: &Client) -> Made {
+    const NAME: &str = "spare";
+    let meanwhile = actor.meanwhile();
+    let locked = actor.call(Client::lock(client, NAME, draw_lifetime(actor)));
+    let guard = actor.before(Phase::Over, locked).await?.ok()?;
+    let (token, lease) = (guard.token(), LockGuard::lease(&guard).clone());
+    actor.claim(meanwhile, token, |token, state| {
+        Some(queue(state, Queue::Lock, NAME)?.first().is_some_and(|first| first.created.value() == *token))
+    });
+    let meanwhile = actor.meanwhile();
+    if actor.one_in(2) {
+        actor.call(guard.release()).await.ok()?;
+        actor.claim(meanwhile, token, |token, state| {
+            Some(queue(state, Queue::Lock, NAME)?.iter().all(|entry| entry.created.value() != *token))
+        });
+    } else {
+        actor.call(Lease::end(lease.clone())).await.ok()?;
+        let lost = timeout(actor.timeout(), async {
+            tokio::join!(biased; Lease::lost(&lease), LockGuard::lost(&guard))
+        })
+        .await;
+        actor.require(lost.is_ok() && lease.remaining().is_none(), lost);
+    }
+    Some(())
+}
+
+async fn read_queue(actor: &Actor, client: &Client) -> Made {
+    let meanwhile = actor.meanwhile();
+    match actor.below(3) {
+        0 => actor.claim(meanwhile, actor.call(client.leader(RECIPE)).await.ok()?, |leader, state| {
+            let queue = queue(state, Queue::Election, RECIPE)?;
+            Some(queue.first().map(|first| (first.value.clone(), first.created.value())) == *leader)
+        }),
+        1 => actor.claim(meanwhile, actor.call(client.instances(RECIPE)).await.ok()?, |instances, state| {
+            Some(queue(state, Queue::Service, RECIPE)?.iter().map(|entry| &entry.value).eq(instances))
+        }),
+        _ => actor.claim(meanwhile, actor.call(client.lock_places(RECIPE)).await.ok()?, |places, state| {
+            let holders = places.iter().take_while(|place| place.is_shared).count().max(1);
+            let tokens = queue(state, Queue::Lock, RECIPE)?.into_iter().map(|entry| entry.created.value());
+            Some(
+                tokens.eq(places.iter().map(|place| place.token))
+                    && places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holders)),
+            )
+        }),
+    }
+    Some(())
+}
+
+/// Returns the entries of a queue in their order. A key without a session has no place in it.
+fn queue<'a>(state: &'a State, queue: Queue, name: &str) -> Option<Vec<&'a Entry>> {
+    let entries = state.entries(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
+    let mut entries: Vec<&Entry> = entries.filter(|entry| entry.session.is_some()).collect();
+    entries.sort_by_key(|entry| entry.created);
+    Some(entries)
+}

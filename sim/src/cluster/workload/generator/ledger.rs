@@ -1,0 +1,135 @@
+//! Calls of the typed clients: the commands, queries and timers of the built-in application.
+
+use core::time::Duration;
+
+use rivven_cluster::client::{ClientError, ClientSession, TypedClient};
+use rivven_cluster::node::Rejection;
+use rivven_cluster::session::TIMERS;
+use rivven_cluster::state_machine::{DatabaseApi, Rules};
+use rivven_cluster::{Client, Replicated as _};
+use tokio::time::timeout;
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{Needs, State, When};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::ledger::{Command, Ledger, Query};
+use crate::cluster::workload::stage::{Actor, Phase};
+
+/// Longest delay of an alarm.
+const ALARM_MILLIS: u64 = 1000;
+
+/// The messages of the ledger, as the client of a state on disk declares them.
+struct Api;
+
+impl DatabaseApi for Api {
+    type Command = Command;
+    type Answer = u64;
+    type Query = Query;
+    type Reply = u64;
+
+    fn api_rules() -> Rules {
+        Ledger::<2>::rules()
+    }
+
+    fn needs_version(command: &Command) -> u16 {
+        Ledger::<2>::needs(command)
+    }
+}
+
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let Caller { actor, client, .. } = &*caller;
+    let ledger = &Client::typed::<Ledger<2>>(client);
+    match actor.below(12) {
+        0..6 => apply(caller).await?,
+        6 | 7 => _ = query(actor, ledger, actor.draw(Query::draw)).await?,
+        8 | 9 => {
+            let (seen, meanwhile) = (query(actor, ledger, Query::Deposited(0)).await?, actor.meanwhile());
+            let query = Query::Deposited(seen);
+            let waits = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
+            let deposited = actor.before(Phase::Over, waits).await?.ok()?.ok()?;
+            actor.require(deposited != seen, deposited);
+            actor.claim(meanwhile, deposited, move |reply, state| is_reply(*reply, &query, state));
+        }
+        10 if actor.has_level(TIMERS) => await_alarm(actor, ledger).await?,
+        _ => {
+            let result = actor.call(ledger.query(&Query::Poison)).await;
+            actor.require(result.is_err(), &result);
+            if matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(_)))) {
+                actor.reach(Mark::QueryPanicked);
+            }
+        }
+    }
+    Some(())
+}
+
+async fn apply(caller: &mut Caller) -> Made {
+    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
+    let command = match actor.draw(Command::draw) {
+        _ if actor.shape().sets_alarms && actor.one_in(4) => Command::Alarm(actor.below(ALARM_MILLIS)),
+        Command::Deposit(account, _) => Command::Deposit(account, caller.unique().into()),
+        other @ (Command::Transfer(..)
+        | Command::Close(_)
+        | Command::Encode(_)
+        | Command::Alarm(_)
+        | Command::Scribble(_)) => other,
+    };
+    let session = if actor.one_in(3) { None } else { Some(caller.session().await?) };
+    let applied = actor.call(async {
+        match (&session, actor.one_in(2)) {
+            (None, true) => client.typed::<Ledger<2>>().apply_indexed(&command).await,
+            (None, false) => Client::database::<Api>(client).apply_indexed(&command).await,
+            (Some(session), true) => ClientSession::typed::<Ledger<2>>(session).apply_indexed(&command).await,
+            (Some(session), false) => ClientSession::database::<Api>(session).apply_indexed(&command).await,
+        }
+    });
+    let applied = applied.await;
+    if applied.as_ref().is_err_and(|error| caller.may_have_written(error)) {
+        return None;
+    }
+    if let Ok((index, answer)) = applied {
+        let expected = Some((index, command.clone(), answer));
+        actor.claim(When::At(index), expected, |expected, state| {
+            Some(state.accounts.as_ref()?.last == *expected)
+        });
+    }
+    // A deposit is unique, so it must be at no other index.
+    if matches!(command, Command::Deposit(..)) {
+        actor.claim(When::Never, applied, move |applied, state| {
+            let (index, found, _) = state.accounts.as_ref()?.last.as_ref()?;
+            Some(*found == command && !applied.as_ref().is_ok_and(|(own, _)| own == index))
+        });
+    }
+    Some(())
+}
+
+async fn query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query) -> Option<u64> {
+    let meanwhile = actor.meanwhile();
+    let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
+    actor.claim(meanwhile, (query, reply), |(query, reply), state| is_reply(*reply, query, state));
+    Some(reply)
+}
+
+fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
+    let accounts = state.accounts.as_ref()?;
+    if !matches!(query, Query::NextAlarm(_)) {
+        return Some(accounts.ledger.query(query.clone()) == reply);
+    }
+    // An alarm may ring late, but never early, and none is lost.
+    let next = accounts.deadlines.iter().find(|deadline| **deadline > state.time);
+    Some(next.is_none_or(|next| reply > 0 && Duration::from_millis(reply) <= *next))
+}
+
+/// Waits until the next alarm has rung, which needs no other command.
+async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Made {
+    let next = query(actor, ledger, Query::NextAlarm(0)).await.filter(|next| *next > 0)?;
+    let (query, began, meanwhile) = (Query::NextAlarm(next), actor.moment().now, actor.meanwhile());
+    let waits =
+        timeout(Duration::from_millis(ALARM_MILLIS) + actor.timeout(), actor.call(ledger.watch(&query)));
+    match actor.before(Phase::Over, waits).await? {
+        Ok(reply) => actor.claim(meanwhile, reply.ok()?, move |reply, state| is_reply(*reply, &query, state)),
+        Err(_) => {
+            actor.report_call(began, Needs::Quorum, Some(format!("the alarm for {next} ms has not rung")))
+        }
+    }
+    Some(())
+}

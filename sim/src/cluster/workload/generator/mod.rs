@@ -1,0 +1,153 @@
+//! The generator of calls: draws from the API of clients and operators, with all options and in any order.
+//!
+//! Each call ends in a claim, which the model of the committed log judges. A [`Role`] is only a set of weights for the
+//! subjects. While faults occur, callers also abandon calls, and replace their clients.
+
+mod access;
+mod caller;
+mod consumers;
+mod groups;
+mod keys;
+mod ledger;
+mod mistakes;
+mod nodes;
+mod tokens;
+mod topics;
+
+use std::sync::Arc;
+
+use rivven_cluster::PartitionManager;
+use rivven_cluster::quic::BoxFuture;
+use tokio::time::timeout;
+
+use self::caller::Caller;
+use self::consumers::Consumers;
+use super::stage::{Actor, Phase};
+use crate::cluster::scenario::conditions::{Program, Traffic};
+
+/// Number of administrators. A call that hangs stops only one of them, and they overtake each other.
+pub(super) const ADMINISTRATORS: u64 = 3;
+
+/// Time in milliseconds before which some runs must have no transaction, so that the store has no history yet.
+const TRANSACTS_AT: u64 = 3000;
+
+/// The mix of calls that a program makes.
+pub(super) enum Role {
+    /// An operator who keeps changing topics and their placement.
+    Administrator,
+    /// A reader of records, in the process of the producers.
+    Consumer(Arc<PartitionManager>),
+    /// A client of the ledger.
+    Teller,
+    /// A client or an operator with a random subset of all subjects. Those of the state machine need the built-in one.
+    Explorer { is_built_in: bool },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Subject {
+    TopicChanges,
+    Topics,
+    Records,
+    Groups,
+    Keys,
+    Ledger,
+    Nodes,
+    Tokens,
+    Access,
+    Mistakes,
+}
+
+impl Role {
+    /// Returns its subjects, each as often as it is to be drawn.
+    fn subjects(&self, actor: &Actor) -> Vec<Subject> {
+        let is_built_in = match self {
+            Role::Administrator => {
+                return [&[Subject::TopicChanges; 10][..], &[Subject::Topics, Subject::Nodes]].concat();
+            }
+            Role::Consumer(_) => return vec![Subject::Records],
+            Role::Teller => return vec![Subject::Ledger],
+            Role::Explorer { is_built_in } => *is_built_in,
+        };
+        let shape = actor.shape();
+        let has_topics = shape.beat_interval > 0;
+        let has_keys = is_built_in && shape.uses_transactions();
+        let possible = [
+            (Subject::Topics, has_topics),
+            (Subject::Records, has_topics),
+            (Subject::Groups, has_topics && has_keys),
+            (Subject::Keys, has_keys),
+            (Subject::Ledger, is_built_in && shape.program != Program::Map),
+            // Successors have IDs that an operator has chosen, which does not go together with tokens.
+            (Subject::Tokens, shape.successors == 0),
+            (Subject::Access, true),
+        ];
+        let mut subjects = vec![Subject::Nodes];
+        for (subject, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
+            subjects.extend((0..actor.below(4)).map(|_| subject));
+        }
+        if shape.blunders {
+            subjects.resize(subjects.len() * 2, Subject::Mistakes);
+        }
+        subjects
+    }
+
+    /// Returns the longest pause between two calls, in milliseconds.
+    fn pause_max(&self, caller: &Caller) -> u64 {
+        match self {
+            Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATORS,
+            Role::Administrator | Role::Explorer { .. } => 400,
+            Role::Consumer(_) => 120,
+            Role::Teller => 200,
+        }
+    }
+}
+
+/// Returns a program that makes calls until the work is over.
+pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
+    Box::pin(async move {
+        let subjects = role.subjects(&actor);
+        let mut consumers = Consumers::default();
+        let mut caller = match &role {
+            Role::Administrator => Caller::new(actor.clone(), true, None),
+            Role::Consumer(manager) => Caller::new(actor.clone(), false, Some(Arc::clone(manager))),
+            Role::Teller => Caller::new(actor.clone(), false, None),
+            Role::Explorer { .. } => Caller::new(actor.clone(), !actor.one_in(4), None),
+        };
+        while !actor.is_over() {
+            let subject = *actor.pick(&subjects).expect("each role has a subject");
+            let call = call(subject, &mut caller, &mut consumers);
+            if actor.fails_one_in(20) {
+                // The call is abandoned, and may still take effect.
+                _ = timeout(actor.millis(1, 50), call).await;
+            } else {
+                call.await;
+            }
+            if matches!(role, Role::Explorer { .. }) && actor.fails_one_in(30) {
+                caller.reconnect();
+            }
+            actor.pause(1, role.pause_max(&caller)).await;
+        }
+    })
+}
+
+/// Makes one call about a subject, unless the run leaves that alone for now.
+async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) {
+    let actor = &caller.actor;
+    if !actor.works_on(if subject == Subject::Records { Traffic::Records } else { Traffic::Log }) {
+        return;
+    }
+    match subject {
+        Subject::Groups | Subject::Keys if actor.millis_elapsed() < TRANSACTS_AT => None,
+        Subject::Mistakes if actor.phase() > Phase::Faults => None,
+        Subject::TopicChanges => topics::change(caller).await,
+        Subject::Topics => topics::read(caller).await,
+        Subject::Records => consumers.call(caller).await,
+        Subject::Groups => groups::call(caller).await,
+        Subject::Keys => keys::call(caller).await,
+        Subject::Ledger => ledger::call(caller).await,
+        Subject::Nodes => nodes::call(caller).await,
+        Subject::Tokens => tokens::call(caller).await,
+        Subject::Access => access::call(caller).await,
+        Subject::Mistakes => mistakes::call(caller).await,
+    };
+}

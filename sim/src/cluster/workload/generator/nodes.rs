@@ -1,0 +1,89 @@
+//! Calls about the members, and those that go to one node.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use rivven_cluster::Client;
+use rivven_cluster::client::ClientError;
+use rivven_cluster::id::{LogIndex, NodeId, PeerName};
+use rivven_cluster::node::{MemberStatus, Members, Part};
+use rivven_cluster::primitives::to_usize;
+use tokio::time::timeout;
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{Needs, State, When};
+
+pub(super) async fn call(caller: &Caller) -> Made {
+    let Caller { actor, client, .. } = caller;
+    let members = match actor.one_in(3) {
+        true => actor.call(Client::members(client)).await.ok()?,
+        false => actor.call(client.members_of_any_node()).await.ok()?,
+    };
+    let MemberStatus { node, address, .. } = actor.pick(&members.members)?.clone();
+    actor.claim(When::EARLIER, members, |members, state| Some(are_members(members, state)));
+    if actor.fails_one_in(12) {
+        let to = actor.one_in(2).then_some(node);
+        let leader = actor.call(client.transfer_leadership(to)).await.ok()?;
+        actor.require(leader.is_some() && (leader == to || (to.is_none() && caller.is_operator)), leader);
+        return Some(());
+    }
+    ask_node(caller, node, &address?).await
+}
+
+fn are_members(found: &Members, state: &State) -> bool {
+    let has_part =
+        |member: &MemberStatus| (member.part == Part::Learner) != state.members.is_voter(member.node);
+    found.members.iter().map(|member| member.node).collect::<BTreeSet<_>>()
+        == state.members.members().collect()
+        && found.is_joint == state.members.is_joint()
+        && found.members.iter().all(has_part)
+        && found.removed.iter().eq(state.members.removed())
+}
+
+async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
+    let Caller { actor, client, .. } = caller;
+    let needs = Needs::Node(node);
+    match actor.below(7) {
+        0 => {
+            // A node with a higher ID may have replaced the member.
+            let status = actor.call_with(needs, client.status(address)).await.ok()?;
+            actor.require(status.node >= node, status);
+        }
+        1 => {
+            let status = actor.call_with(needs, client.state_machine_status(address)).await.ok()??;
+            actor
+                .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
+        }
+        2 | 3 => {
+            let from = LogIndex::new(actor.moment().last.next().value().saturating_sub(actor.below(50)));
+            let limit = actor.pick([0, 1, 5])?;
+            let entries =
+                caller.privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;
+            let are_consecutive = entries.is_sorted_by(|one, next| one.at.index.next() == next.at.index);
+            actor.require(entries.len() <= to_usize(limit) && are_consecutive, &entries);
+            for entry in entries {
+                actor.claim(When::At(entry.at.index), entry, move |entry, state| {
+                    Some(from <= entry.at.index && state.entry == *entry)
+                });
+            }
+        }
+        4 => {
+            // A node without room, or without a readable state, never completes it.
+            let taken =
+                timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
+            let index = caller.privileged(taken.ok()?)?;
+            actor.claim(When::EARLIER, index, |index, state| Some(*index <= state.entry.at.index));
+        }
+        5 => {
+            // No simulated node writes files of flight recordings.
+            let written = actor.call_with(needs, client.write_flight(address)).await;
+            actor.require(written.is_err(), written);
+        }
+        _ => {
+            let answered = Client::query_local(client, LogIndex::default(), Bytes::new()).await;
+            actor.require(matches!(answered, Err(ClientError::Unavailable(_))), answered);
+        }
+    }
+    Some(())
+}

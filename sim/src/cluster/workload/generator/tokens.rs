@@ -1,0 +1,88 @@
+//! Creates, lists and revokes join tokens. The [procedures](crate::cluster::workload::procedures) use them for new hosts.
+
+use core::time::Duration;
+
+use rivven_cluster::quic::{JoinRefusal, TokenError, TokenStatus};
+
+use super::caller::{Caller, Made};
+use crate::cluster::checkers::{State, When};
+
+/// Number of tokens that one caller creates. A cluster with 64 valid ones would refuse those of the procedures.
+const TOKENS_MAX: usize = 10;
+
+/// An ID that no token has, in all likelihood.
+const UNKNOWN: &str = "00000000";
+
+pub(super) async fn call(caller: &mut Caller) -> Made {
+    let Caller { actor, client, .. } = &*caller;
+    let meanwhile = actor.meanwhile();
+    match actor.below(8) {
+        0..3 if caller.tokens.len() < TOKENS_MAX => {
+            let uses = actor.pick([0, 1, 2, u32::MAX])?;
+            let lifetime = actor.pick([
+                Duration::ZERO,
+                actor.millis(1, 4000),
+                Duration::from_secs(3600),
+                Duration::MAX,
+            ])?;
+            let token = caller.privileged(actor.call(client.create_token(uses, lifetime)).await)?;
+            actor.claim(meanwhile, token.id(), move |id, state| {
+                Some(
+                    state
+                        .tokens
+                        .as_ref()?
+                        .by_id
+                        .get(id)
+                        .is_some_and(|it| (it.uses_left, it.lifetime) == (uses, lifetime)),
+                )
+            });
+            caller.tokens.push(token);
+        }
+        0..5 => {
+            let id = actor.pick(&caller.tokens).map_or(UNKNOWN.to_owned(), |token| token.id());
+            let expected = match actor.call(client.revoke_token(&id)).await {
+                Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
+                revoked => Some(caller.privileged(revoked).map(|()| true)?),
+            };
+            actor.claim(meanwhile, expected, move |expected, state| {
+                Some(state.tokens.as_ref()?.by_id.get(&id).map(|token| token.is_revoked) == *expected)
+            });
+        }
+        5 => {
+            let stale = caller.privileged(actor.call(client.stale_tokens()).await)?;
+            actor.require(stale.is_empty() || actor.shape().renews_certificates, stale);
+        }
+        6 => {
+            for join in actor.call(client.pending_joins()).await.ok()? {
+                actor.claim(When::EARLIER, join, |join, state| {
+                    Some(
+                        state
+                            .tokens
+                            .as_ref()?
+                            .by_id
+                            .values()
+                            .any(|token| token.admitted.contains(&join.node)),
+                    )
+                });
+            }
+        }
+        _ => {
+            let listed = caller.privileged(actor.call(client.tokens()).await)?;
+            actor.claim(meanwhile, listed, |listed, state| are_tokens(listed, state));
+        }
+    }
+    Some(())
+}
+
+fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
+    let tokens = &state.tokens.as_ref()?.by_id;
+    let agrees = |status: &TokenStatus| {
+        tokens.get(&status.id).is_some_and(|token| {
+            // The leader's clock is ahead of the time in the log.
+            status.seconds_left <= token.expires.saturating_sub(state.time).as_secs()
+                && status.uses_left == token.uses_left
+                && status.admitted == token.admitted
+        })
+    };
+    Some(listed.len() == tokens.len() && listed.iter().all(agrees))
+}

@@ -1,0 +1,241 @@
+//! Changes the metadata, with a command or through the partition manager.
+
+use rivven_cluster::PartitionManager;
+use rivven_cluster::client::{ClientError, NewTopic, PartitionError, TopicChanges};
+use rivven_cluster::id::TopicId;
+use rivven_cluster::partition::metadata::{Command, Metadata, NodeState, Refusal, TopicSpec};
+use rivven_cluster::primitives::to_usize;
+use tokio::time::Instant;
+
+use crate::cluster::checkers::{State, When};
+use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
+use crate::cluster::workload::generator::caller::{Caller, Made};
+use crate::cluster::workload::names::FIRST_TOPIC;
+use crate::cluster::workload::stage::{Actor, Phase};
+
+/// Makes a change, until all nodes are healed.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
+pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> Made {
+    let actor = &caller.actor.clone();
+    // Thousands of partitions take longer to settle.
+    let settles = actor.shape().is_crowded() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
+    if settles || actor.phase() >= Phase::Healed {
+        return None;
+    }
+    let manager = &caller.manager().await?;
+    let command = manager.with_metadata(|metadata| draw(actor, metadata))?;
+    if actor.has_procedure() && !spares_procedures(actor, &command) {
+        return None;
+    }
+    let meanwhile = actor.meanwhile();
+    match command {
+        command if actor.one_in(2) => propose(caller, command).await?,
+        Command::CreateTopic { spec, assignments } => {
+            create_topic(caller, manager, spec, assignments.len()).await?
+        }
+        Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
+            configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
+        }
+        Command::AddPartitions { topic, from, .. } => extend(actor, manager, topic, from).await?,
+        Command::DeleteTopic { topic } => {
+            let deleted = served(actor, manager.delete_topic(&name_of(manager, topic)?)).await?;
+            actor.claim(meanwhile, deleted, move |deleted, state| {
+                Some(deleted.is_ok() && state.topics.get(topic).is_none())
+            });
+        }
+        Command::SetDraining { node, is_draining, .. } => {
+            actor.call(manager.set_draining(node, is_draining)).await.ok()?;
+            actor.claim(meanwhile, node, move |node, state| {
+                Some(state.metadata.node(*node).is_some_and(|it| it.is_draining == is_draining))
+            });
+        }
+        Command::SubmitPlan { .. } => {
+            let plan = actor.call(manager.start_plan()).await.ok()??;
+            actor.claim(meanwhile, plan, |plan, state| {
+                Some(state.metadata.plan().is_some_and(|it| it.id == *plan && it.is_complete))
+            });
+        }
+        Command::CancelPlan { .. } => {
+            let plan = actor.call(manager.cancel_plan()).await.ok()?;
+            actor.claim(meanwhile, plan, |plan, state| {
+                Some(state.metadata.plan().is_some_and(|it| it.id == *plan && it.is_cancelled))
+            });
+        }
+        Command::SetFeatureLevel { from, to } => {
+            let level = if actor.one_in(3) { from + 1 } else { to };
+            actor.call(caller.client.raise_feature_level_to(level)).await.ok()?;
+            actor.claim(meanwhile, level, |level, state| Some(state.metadata.feature_level() >= *level));
+        }
+        command => propose(caller, command).await?,
+    }
+    Some(())
+}
+
+async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> Made {
+    let committed = actor.moment().committed;
+    let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
+    if ordered.answer.is_err() {
+        // The leader refuses some commands without an entry. The model checks the others when they are committed.
+        return None;
+    }
+    actor.require(committed < ordered.at.index, &ordered);
+    actor.claim(When::At(ordered.at.index), ordered.answer, move |answer, state| {
+        Some(state.ordered.as_ref().is_some_and(|it| it.command == command && it.answer == *answer))
+    });
+    Some(())
+}
+
+async fn create_topic(
+    caller: &mut Caller,
+    manager: &PartitionManager,
+    mut spec: TopicSpec,
+    partitions: usize,
+) -> Made {
+    let actor = &caller.actor.clone();
+    let mark = Some(caller.unique());
+    if spec.retention.seconds.is_none() && actor.one_in(2) {
+        spec.retention.seconds = mark;
+    }
+    let topic = NewTopic {
+        replicas: Some(spec.replicas).filter(|replicas| usize::from(*replicas) != REPLICAS_MAX),
+        min_in_sync: actor.one_in(2).then_some(spec.min_in_sync),
+        recovery: spec.recovery,
+        retention: spec.retention,
+        ..NewTopic::new(&spec.name, u32::try_from(partitions).ok()?)
+    };
+    let created = actor.call(manager.create_topic(topic)).await;
+    if let Err(PartitionError::Client(error)) = created {
+        return claim_no_effect(caller, error, spec.name, mark);
+    }
+    // With too few nodes for a new topic, the manager compares with its own copy.
+    actor.claim(When::Since(caller.seen), created, move |created, state| {
+        let found = state.topics.named(&spec.name);
+        let same = found.filter(|(_, it)| it.spec == spec && it.partitions == partitions);
+        Some(match created {
+            Ok(id) => same.is_some_and(|(same, _)| same == *id),
+            Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
+                found.is_some() && same.is_none()
+            }
+            Err(error) => lacks_nodes(error, spec.replicas, state),
+        })
+    });
+    Some(())
+}
+
+async fn configure(
+    caller: &mut Caller,
+    manager: &PartitionManager,
+    id: TopicId,
+    mut changes: TopicChanges,
+) -> Made {
+    let actor = &caller.actor.clone();
+    let (name, version) =
+        manager.with_metadata(|it| it.topic(id).map(|it| (it.spec.name.clone(), it.version)))?;
+    let mark = Some(caller.unique());
+    if let Some(retention) = &mut changes.retention {
+        retention.seconds = retention.seconds.or(mark);
+    }
+    let (committed, began) = (actor.moment().committed, Instant::now());
+    let changed = actor.call(manager.configure_topic(&name, changes)).await;
+    if let Err(PartitionError::Client(error)) = changed {
+        return claim_no_effect(caller, error, name, mark);
+    }
+    // Unless that takes too long, the manager reads its own writes.
+    if changed.is_ok() && began.elapsed() < actor.timeout() {
+        caller.seen = committed;
+    }
+    actor.claim(When::Since(committed), changed, move |changed, state| {
+        let Some(topic) = state.topics.get(id) else {
+            return Some(*changed == Err(Refusal::TopicUnknown(id).into()));
+        };
+        Some(match changed {
+            Ok(()) => {
+                changes.min_in_sync.is_none_or(|it| it == topic.spec.min_in_sync)
+                    && changes.recovery.is_none_or(|it| it == topic.spec.recovery)
+                    && changes.retention.is_none_or(|it| it == topic.spec.retention)
+            }
+            Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
+                topic.version == *current && version != *current
+            }
+            Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
+                changes.min_in_sync > Some(topic.spec.replicas)
+            }
+            Err(_) => false,
+        })
+    });
+    Some(())
+}
+
+async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId, from: u32) -> Made {
+    let (name, count, meanwhile) = (name_of(manager, id)?, actor.pick([1, 1, 1, 2])?, actor.meanwhile());
+    let expected = match served(actor, manager.add_partitions(&name, count)).await? {
+        Ok(()) => from + count,
+        Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => current,
+        Err(_) => return None,
+    };
+    actor.claim(meanwhile, expected, move |expected, state| {
+        Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.partitions == to_usize(*expected)))
+    });
+    Some(())
+}
+
+/// Returns the result of a call, unless its request has failed.
+async fn served(
+    actor: &Actor,
+    call: impl Future<Output = Result<(), PartitionError>>,
+) -> Option<Result<(), PartitionError>> {
+    Some(actor.call(call).await).filter(|result| !matches!(result, Err(PartitionError::Client(_))))
+}
+
+/// Claims that no topic gets the retention by which a failed call is recognized.
+fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: Option<u32>) -> Made {
+    if !caller.may_have_written(&error) {
+        caller.actor.claim(When::Never, error, move |_, state| {
+            Some(state.topics.named(&name)?.1.spec.retention.seconds == mark)
+        });
+    }
+    None
+}
+
+/// Checks that an error is about the nodes for new replicas, and that a state justifies it.
+fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
+    let mut active = state.metadata.nodes().filter(|(_, it)| it.state == NodeState::Active);
+    if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
+        return active.all(|(other, _)| other != *node);
+    }
+    matches!(error, PartitionError::Assign(_))
+        && active.filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
+}
+
+fn name_of(manager: &PartitionManager, topic: TopicId) -> Option<String> {
+    manager.with_metadata(|metadata| Some(metadata.topic(topic)?.spec.name.clone()))
+}
+
+fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+    let shape = actor.shape();
+    let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
+    let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
+    let large = || create_large(metadata, shape.partitions).filter(|_| shape.is_crowded());
+    actor.draw(|choices| match metadata.topic_named(FIRST_TOPIC) {
+        None if are_up => create(metadata, FIRST_TOPIC.to_owned(), choices),
+        None if choices.chance(4, 5) => None,
+        None | Some(_) => {
+            shape.is_crowded().then(large).flatten().or_else(|| draw_command(metadata, choices))
+        }
+    })
+}
+
+/// Checks that a command leaves the operator a cluster on which the procedures can succeed.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others change the placement")]
+fn spares_procedures(actor: &Actor, command: &Command) -> bool {
+    match command {
+        Command::CreateTopic { spec, .. } => usize::from(spec.replicas) == REPLICAS_MAX,
+        Command::StartReassignment { target, .. } => {
+            target.len() == REPLICAS_MAX && !actor.has_operator_begun()
+        }
+        // A new node takes over no replicas while too few others are left for them.
+        Command::SetDraining { .. } if actor.shape().nodes <= 3 => false,
+        Command::DeleteTopic { .. } | Command::AddPartitions { .. } | Command::ConfigureTopic { .. } => true,
+        _ => !actor.has_operator_begun(),
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads the metadata, from the cluster or from the partition manager's copy.
+
+use rivven_cluster::client::{MetadataEvent, PartitionError, RouteBy};
+use rivven_cluster::id::{LogIndex, PartitionId};
+use rivven_cluster::partition::metadata::{Metadata, NodeState};
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::{Client, PartitionManager};
+use tokio::time::timeout;
+
+use crate::cluster::checkers::{State, When};
+use crate::cluster::workload::generator::caller::{Caller, Made};
+use crate::cluster::workload::stage::Actor;
+use crate::cluster::world::identities::node_id;
+
+pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> Made {
+    let manager = &caller.manager().await?;
+    let Caller { actor, client, .. } = &*caller;
+    let copied = When::Since(caller.seen);
+    match actor.below(8) {
+        0 | 1 => follow(actor, client).await?,
+        2 => route(actor, manager, copied)?,
+        3 => inspect_copy(actor, manager, copied)?,
+        4 => {
+            let count = to_usize(actor.below(actor.shape().nodes + 2));
+            timeout(actor.millis(1, 300), manager.wait_for_nodes(count)).await.ok()?;
+            actor.claim(copied, count, |count, state| Some(active_nodes(state).len() >= *count));
+        }
+        5 => {
+            let event =
+                timeout(actor.millis(1, 500), PartitionManager::subscribe(manager).recv()).await.ok()?;
+            let MetadataEvent::Changed(index, delta) = event.ok()? else { return None };
+            actor.claim(When::At(index), delta, |delta, state| {
+                Some(state.ordered.as_ref().is_some_and(|it| it.deltas.contains(delta)))
+            });
+        }
+        way => {
+            let node = node_id(1 + actor.below(actor.shape().nodes + 1));
+            let explanation = match way {
+                6 => actor.call(PartitionManager::explain(manager, node)).await.ok()?,
+                _ => actor.call(Client::explain(client, node)).await.ok()?,
+            };
+            actor.claim(When::EARLIER, explanation, move |found, state| {
+                let replicas = state.metadata.partitions_of(node).count();
+                Some(found.record.as_ref() == state.metadata.node(node) && found.replicas == replicas)
+            });
+        }
+    }
+    Some(())
+}
+
+/// Fetches the metadata, and later the commands that bring it up to date.
+async fn follow(actor: &Actor, client: &Client) -> Made {
+    let committed = actor.moment().committed;
+    let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
+    actor.require(committed <= index, index);
+    claim_metadata(actor, When::At(index), index, metadata.clone());
+    actor.pause(0, 500).await;
+    let followed =
+        timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index))).await.ok()?.ok()??;
+    for (at, command) in &followed.commands {
+        actor.require(index < *at && metadata.replay(*at, command).0.is_ok(), &followed);
+    }
+    claim_metadata(actor, When::At(followed.applied.max(index)), followed.applied, metadata);
+    Some(())
+}
+
+#[track_caller]
+fn claim_metadata(actor: &Actor, when: When, index: LogIndex, metadata: Metadata) {
+    actor.claim(when, index, move |_, state| Some(*state.metadata == metadata));
+}
+
+fn route(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
+    let name = format!("topic-{}", actor.below(3));
+    let by_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
+    let count = PartitionManager::partitions(manager, &name).ok();
+    actor.require(by_key < count || by_key.or(count).is_none(), (by_key, count));
+    let number = actor.pick(0..8)?;
+    actor.claim(copied, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
+        let Some((topic, _)) = state.topics.named(&name) else {
+            return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
+        };
+        let id = PartitionId { topic, number };
+        Some(match (route, state.metadata.partition(id)) {
+            (Ok(route), Some(it)) => {
+                (route.partition, Some(route.leader), route.epoch) == (id, it.leader, it.leader_epoch)
+            }
+            (Err(PartitionError::Leaderless(_)), Some(it)) => it.leader.is_none(),
+            (Err(PartitionError::PartitionUnknown { .. }), None) => true,
+            (_, _) => false,
+        })
+    });
+    Some(())
+}
+
+/// Checks that the copy, its ring and its plans all show one state.
+fn inspect_copy(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
+    let metadata = manager.with_metadata(Metadata::clone);
+    let owner =
+        manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
+    let running = manager.progress().map(|(plan, _)| plan);
+    let changes = PartitionManager::plan(manager, Vec::new()).map(|plan| plan.changes).unwrap_or_default();
+    actor.claim(copied, owner, move |owner, state| {
+        let active = active_nodes(state);
+        Some(
+            *state.metadata == metadata
+                && owner.as_ref().map_or(active.is_empty(), |owner| active.contains(owner))
+                && running.as_ref() == state.metadata.plan()
+                && changes
+                    .iter()
+                    .all(|it| it.from != it.to && state.metadata.partition(it.partition).is_some()),
+        )
+    });
+    Some(())
+}
+
+fn active_nodes(state: &State) -> Vec<String> {
+    let active = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
+    active.map(|(node, _)| node.to_string()).collect()
+}
