@@ -184,7 +184,7 @@ impl Settings {
         if beat_interval.is_zero() {
             return Err(SettingsError::NoInterval);
         }
-        if fence_delay < beat_interval * 2 {
+        if fence_delay / 2 < beat_interval {
             return Err(SettingsError::TooHasty { fence_delay, beat_interval });
         }
         if self.silence_max < fence_delay {

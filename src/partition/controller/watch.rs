@@ -67,9 +67,12 @@ pub(super) struct Watch {
 impl Watch {
     /// Handles a heartbeat. If the last one is older than `gap`, a new steady period begins.
     pub(super) fn hear(&mut self, now: Instant, beat: Heartbeat, record: Option<&NodeRecord>, gap: Duration) {
+        if let Some(record) = record {
+            self.note_registration(record);
+        }
         let process = (beat.registration.token, beat.registration.boot);
         let known = record.map(|record| (record.token, record.boot));
-        if known.is_some_and(|(token, boot)| token == process.0 && process.1 < boot) {
+        if record.is_some_and(|record| is_predecessor(process, record)) {
             // The heartbeat is from an older process with the same disk. That process is gone, and its heartbeat
             // arrived late.
             return;
@@ -84,13 +87,7 @@ impl Watch {
 
     /// Updates the watch from the node's record in the metadata.
     pub(super) fn note_state(&mut self, now: Instant, record: &NodeRecord) {
-        let known = (record.token, record.boot);
-        if self.sender.as_ref().is_some_and(|sender| sender.process() != known) {
-            self.sender = None;
-        }
-        if let Some(claim) = self.claim.take_if(|claim| claim.process() == known) {
-            self.sender = Some(claim);
-        }
+        self.note_registration(record);
         match record.state {
             NodeState::Fenced => {
                 self.fenced_since.get_or_insert(now);
@@ -106,6 +103,20 @@ impl Watch {
                 self.fenced_since = None;
             }
         }
+    }
+
+    /// Reclassifies the heartbeats that arrived before the current process was registered.
+    ///
+    /// This must precede its next heartbeat, which its earlier claim would otherwise overwrite.
+    fn note_registration(&mut self, record: &NodeRecord) {
+        let known = (record.token, record.boot);
+        if self.sender.as_ref().is_some_and(|sender| sender.process() != known) {
+            self.sender = None;
+        }
+        if let Some(claim) = self.claim.take_if(|claim| claim.process() == known) {
+            self.sender = Some(claim);
+        }
+        self.claim.take_if(|claim| is_predecessor(claim.process(), record));
     }
 
     /// Counts a fencing.
@@ -143,4 +154,10 @@ impl Watch {
         let heard = [&self.sender, &self.claim].into_iter().flatten().map(|sender| sender.heard).max();
         heard.is_some_and(|heard| now.saturating_since(heard) < FORGOTTEN_AFTER)
     }
+}
+
+/// Returns whether a process used the node's disk before the registered one.
+fn is_predecessor(process: (Token, BootId), record: &NodeRecord) -> bool {
+    let (token, boot) = process;
+    token == record.token && boot < record.boot
 }

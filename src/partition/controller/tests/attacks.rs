@@ -177,3 +177,30 @@ fn contradictory_settings_are_rejected() {
     assert!(matches!(settings.validate(), Err(SettingsError::TooHasty { .. })));
     assert_eq!(Settings::default().validate(), Ok(()));
 }
+
+#[test]
+fn huge_heartbeat_interval_is_rejected() {
+    let settings = Settings { beat_interval: Duration::MAX, ..Settings::default() };
+    assert!(matches!(settings.validate(), Err(SettingsError::TooHasty { .. })));
+}
+
+#[test]
+fn late_heartbeat_during_registration_does_not_register_the_older_process() {
+    let mut world = World::new(3, 0);
+    world.arrive(4);
+    let (older, newer) = (world.beat(4, 0, 1), world.beat(4, 0, 2));
+    world.controller.hear(world.now, older, &world.metadata);
+    world.execute(Command::RegisterNode(newer.registration)).unwrap();
+    assert_eq!(world.review(), []);
+}
+
+#[test]
+fn first_heartbeat_after_registration_is_not_lost() {
+    let mut world = World::new(3, 0);
+    world.arrive(4);
+    world.hear_all();
+    let registration = world.beat(4, 0, 1).registration;
+    world.execute(Command::RegisterNode(registration)).unwrap();
+    world.hear_all();
+    assert!(matches!(world.review()[..], [Command::UnfenceNode { .. }]));
+}
