@@ -5,7 +5,7 @@
 
 use super::watch::Watch;
 use super::{Controller, LeaderRebalance, Speed};
-use crate::base::id::NodeId;
+use crate::base::id::{NodeId, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::partition::metadata::{Command, Election, Metadata, Partition, Why};
@@ -82,6 +82,11 @@ impl Controller {
                 looked_at += 1;
                 examined.after = Some(id);
                 let Some(partition) = metadata.partition(id) else { continue };
+                if let Some(command) = completion(id, partition, metadata) {
+                    examined.is_settled = false;
+                    commands.push(command);
+                    continue;
+                }
                 let election = match (is_unfit, partition.leader == Some(node)) {
                     (true, true) => self.successor(now, node, partition, metadata).map(Election::Designated),
                     (false, false) if partition.replicas.first() == Some(&node) => {
@@ -120,6 +125,19 @@ impl Controller {
         };
         partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node)).find(is_fitter)
     }
+}
+
+/// Returns the command that completes a reassignment whose only target replica has joined the ISR by its election.
+///
+/// The metadata completes reassignments before it elects, so this one waits for another change, which may never come.
+fn completion(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
+    let target = &partition.reassignment.as_ref()?.target;
+    let is_ready = *target == partition.in_sync && metadata.topic(id.topic)?.spec.min_in_sync == 1;
+    is_ready.then(|| Command::StartReassignment {
+        partition: id,
+        epoch: partition.epoch,
+        target: target.clone(),
+    })
 }
 
 /// Returns whether a node is active and stays, and has been fit for long enough to get a leadership.

@@ -39,8 +39,8 @@ impl Controller {
             return None;
         }
         self.moves.search = SearchState::Running;
-        let (given_up, refused) = (self.moves.given_up.clone(), self.moves.refused.clone());
-        Some(Search { given_up, absent: self.moves.absent.clone(), refused, metadata: metadata.share() })
+        let given_up = self.moves.given_up.clone();
+        Some(Search { given_up, absent: self.moves.absent.clone(), metadata: metadata.share() })
     }
 
     /// Accepts the result of the search.
@@ -83,6 +83,8 @@ impl Controller {
         }
         let Some(plan) = metadata.plan() else {
             self.moves.waits_since = None;
+            // That a target of one plan was invalid says nothing about those of the next.
+            self.moves.refused.clear();
             return self.begin_plan(now, metadata, observation).into_iter().collect();
         };
         if !plan.is_complete && !plan.is_cancelled {
@@ -138,7 +140,7 @@ impl Controller {
                 .filter(|(_, watch)| !watch.speed.lacks_state && watch.fenced_for(now) >= patience);
             self.moves.absent = absent.map(|(node, _)| *node).collect();
             if self.moves.search == SearchState::Inline {
-                let found = plan_evacuation(&given_up, &self.moves.absent, metadata, &self.moves.refused);
+                let found = plan_evacuation(&given_up, &self.moves.absent, metadata);
                 self.moves.draft = found.map(|changes| (false, changes));
             } else if have_replicas(&given_up, metadata) {
                 self.moves.search = SearchState::Requested;

@@ -32,7 +32,7 @@ pub(super) struct Moves {
     pub(super) absent: BTreeSet<NodeId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
-    /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
+    /// Partitions whose reassignment was rejected in the current plan, with the epoch of the record at that time.
     pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
     /// Progress of the execution: the plan, whether it is being canceled, and the number of changes that are finished.
     pub(super) passed: (PlanId, bool, usize),
@@ -82,7 +82,7 @@ impl Moves {
         vec![Command::FinishPlan { plan: plan.id }]
     }
 
-    /// Records a rejected reassignment, so that it is not tried again until the partition changes.
+    /// Records a rejected reassignment, so that it is not tried again until the partition changes or the plan ends.
     pub(super) fn note_refusal(&mut self, command: &Command, refusal: &Refusal) {
         let passes = matches!(refusal, Refusal::PartitionEpochStale { .. } | Refusal::NodeIsNotActive(_));
         if let Command::StartReassignment { partition, epoch, .. } = command

@@ -5,11 +5,11 @@
 //! in the meantime, each change lists the replicas that it was computed for, and the controller compares them with the
 //! partition before it starts the move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::id::NodeId;
 use crate::partition::metadata::{Metadata, Shared};
 use crate::partition::planner::Change;
 use crate::partition::planning;
@@ -35,22 +35,19 @@ pub(super) enum SearchState {
 pub(crate) struct Search {
     pub(super) given_up: BTreeSet<NodeId>,
     pub(super) absent: BTreeSet<NodeId>,
-    pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
     pub(super) metadata: Shared,
 }
 
 impl Search {
     /// Runs the search. Returns no changes if there are no nodes that can take the replicas.
     pub(crate) fn run(self) -> Vec<Change> {
-        plan_evacuation(&self.given_up, &self.absent, &self.metadata.into(), &self.refused)
-            .unwrap_or_default()
+        plan_evacuation(&self.given_up, &self.absent, &self.metadata.into()).unwrap_or_default()
     }
 }
 
 /// Plans the moves after which the nodes that are being evacuated have no replicas.
 ///
-/// Returns `None` if these nodes have no replicas, or if no replica can leave them. Leaves out a change that was
-/// rejected for the current record of its partition.
+/// Returns `None` if these nodes have no replicas, or if no replica can leave them.
 ///
 /// A move completes only when all its replicas are in sync. So once nothing else can move, the remaining partitions also leave the
 /// `absent` nodes.
@@ -58,35 +55,27 @@ pub(super) fn plan_evacuation(
     given_up: &BTreeSet<NodeId>,
     absent: &BTreeSet<NodeId>,
     metadata: &Metadata,
-    refused: &BTreeMap<PartitionId, PartitionEpoch>,
 ) -> Option<Vec<Change>> {
     if !have_replicas(given_up, metadata) {
         return None;
     }
     let relieves =
         |change: &Change| change.from.iter().any(|node| given_up.contains(node) && !change.to.contains(node));
-    let mut changes = possible_moves(given_up, metadata, refused);
+    let mut changes = possible_moves(given_up, metadata);
     if !changes.iter().any(relieves) && !absent.is_subset(given_up) {
-        changes = possible_moves(&(given_up | absent), metadata, refused);
+        changes = possible_moves(&(given_up | absent), metadata);
         changes.retain(relieves);
     }
     changes.iter().any(relieves).then_some(changes)
 }
 
 /// Returns those moves of a rebalance without some nodes that can complete.
-fn possible_moves(
-    without: &BTreeSet<NodeId>,
-    metadata: &Metadata,
-    refused: &BTreeMap<PartitionId, PartitionEpoch>,
-) -> Vec<Change> {
+fn possible_moves(without: &BTreeSet<NodeId>, metadata: &Metadata) -> Vec<Change> {
     let nodes = planning::nodes(metadata, |node| without.contains(&node));
     let Ok(mut plan) = planning::rebalance(metadata, &nodes) else { return Vec::new() };
     let can_move = |change: &Change| {
         let found = metadata.partition(change.partition).filter(|found| found.leader.is_some());
-        found.is_some_and(|found| {
-            let is_refused = refused.get(&change.partition) == Some(&found.epoch);
-            stays_in_sync(change, &found.replicas, &found.in_sync) && !is_refused
-        })
+        found.is_some_and(|found| stays_in_sync(change, &found.replicas, &found.in_sync))
     };
     plan.changes.retain(can_move);
     plan.changes

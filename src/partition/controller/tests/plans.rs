@@ -353,3 +353,33 @@ fn plan_computed_by_driver_runs_only_if_still_needed() {
     assert_eq!((world.holds(4), world.metadata.plan()), (0, None));
     assert_eq!(world.holds(5), 15);
 }
+
+#[test]
+fn rejected_change_of_an_earlier_plan_does_not_stop_a_drain() {
+    let mut world = World::new(5, 6);
+    let (partition, record) = world.partitions()[0].clone();
+    let node = record.replicas[0];
+    submit(&mut world, vec![Change { partition, from: record.replicas, to: vec![node] }]);
+    world.pass(SECOND * 10);
+    drain(&mut world, node.value(), true);
+    world.pass(SECOND * 120);
+    assert_eq!(world.holds(node.value()), 0);
+}
+
+#[test]
+fn reassignment_completes_after_its_only_target_is_elected() {
+    let mut world = World::new(3, 0);
+    let spec = TopicSpec::for_test("t", 2, 1);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2)]] }).unwrap();
+    for node in [2, 1] {
+        world.die(node);
+        world.pass(SECOND * 15);
+    }
+    let (partition, record) = world.partitions()[0].clone();
+    world
+        .execute(Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1)] })
+        .unwrap();
+    world.restart(1);
+    world.pass(SECOND * 30);
+    assert_eq!(world.holds(2), 0);
+}
