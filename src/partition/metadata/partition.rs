@@ -196,9 +196,7 @@ impl Partition {
 
     fn complete_reassignment(&mut self) {
         let is_done = |moves: &Reassignment| moves.target.iter().all(|node| self.in_sync.contains(node));
-        if self.reassignment.as_deref().is_some_and(is_done)
-            && let Some(moves) = self.reassignment.take()
-        {
+        if let Some(moves) = self.reassignment.take_if(|moves| is_done(moves)) {
             self.replicas = moves.target;
         }
         self.in_sync.retain(|node| self.replicas.contains(node));

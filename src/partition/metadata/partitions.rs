@@ -251,10 +251,10 @@ impl Metadata {
         if !partition.keeps_everything(&moves.original) {
             return Err(Refusal::NoneInSync);
         }
+        let original = moves.original.clone();
         self.change(id, Why::Reassigned, |partition| {
-            if let Some(moves) = partition.reassignment.take() {
-                partition.replicas = moves.original;
-            }
+            partition.reassignment = None;
+            partition.replicas = original;
         });
         Ok(Outcome::Changed)
     }

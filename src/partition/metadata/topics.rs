@@ -108,7 +108,7 @@ impl Metadata {
         recovery: Option<Recovery>,
         retention: Option<Retention>,
     ) -> Result<Outcome, Refusal> {
-        let topic = self.topic(id).ok_or(Refusal::TopicUnknown(id))?;
+        let topic = self.state.topics.get_mut(&id).ok_or(Refusal::TopicUnknown(id))?;
         if topic.version != version {
             return Err(Refusal::TopicVersionStale { current: topic.version });
         }
@@ -122,11 +122,9 @@ impl Metadata {
         }
         let is_min_new = spec.min_in_sync != topic.spec.min_in_sync;
         let count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
-        if let Some(topic) = self.state.topics.get_mut(&id) {
-            let topic = Arc::make_mut(topic);
-            topic.spec = spec;
-            topic.version = topic.version.wrapping_add(1);
-        }
+        let topic = Arc::make_mut(topic);
+        topic.spec = spec;
+        topic.version = topic.version.wrapping_add(1);
         self.deltas.push(Delta::Topic(id));
         for number in 0..count {
             let place = PartitionId { topic: id, number };
@@ -164,7 +162,7 @@ impl Metadata {
     }
 
     fn append(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
-        let Some(topic) = self.state.topics.get_mut(&id) else { return };
+        let topic = self.state.topics.get_mut(&id).expect("the caller has found or created the topic");
         let topic = Arc::make_mut(topic);
         let first = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
         for (number, assignment) in (first..).zip(assignments) {

@@ -174,3 +174,20 @@ fn partition_with_exhausted_epoch_is_invalid() {
     partition.epoch = PartitionEpoch::new(u64::MAX);
     assert_eq!(partition.check(2, |_| true), Err("its epoch exceeds the maximum"));
 }
+
+#[test]
+fn check_detects_a_wrong_derived_index() {
+    let world = World::new(3);
+    let damages: [fn(&mut Metadata, PartitionId); 5] = [
+        |metadata, _| metadata.of_node.clear(),
+        |metadata, partition| metadata.leaderless.extend([partition]),
+        |metadata, partition| metadata.short.waiting.extend([partition]),
+        |metadata, _| metadata.lagging.extend([(id(1), 1)]),
+        |metadata, _| metadata.partitions += 1,
+    ];
+    for damage in damages {
+        let mut metadata = world.metadata.clone();
+        damage(&mut metadata, world.place());
+        assert_eq!(metadata.check().unwrap_err(), "a derived index does not match the records");
+    }
+}

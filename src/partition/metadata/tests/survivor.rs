@@ -89,3 +89,13 @@ fn forced_recovery_clears_plans_reassignments_and_drains() {
     );
     assert!(world.metadata.node(id(2)).is_some_and(|record| !record.is_draining));
 }
+
+#[test]
+fn second_forced_recovery_keeps_the_recovering_state() {
+    let mut world = World::new(3);
+    world.fence(3).unwrap();
+    world.survive(3);
+    assert_eq!(world.partition().holding(id(3)), Holding::Complete);
+    world.survive(3);
+    assert!(world.partition().is_recovering);
+}
