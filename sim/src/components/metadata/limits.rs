@@ -1,0 +1,51 @@
+//! Checks the limits on the controller's settings and on the size of the metadata.
+
+use core::time::Duration;
+
+use rivven_cluster::id::PartitionId;
+use rivven_cluster::partition::controller::Settings;
+use rivven_cluster::partition::metadata::{Command, PARTITIONS_ACCEPTED, PARTITIONS_MAX, PlanPart, Refusal};
+use rivven_cluster::partition::planner::Change;
+use rivven_cluster::partition::planner::steps::Limits;
+use rivven_cluster::partition::planning::{self, AssignError};
+use rivven_cluster::rng::Stream;
+
+use super::commands::small;
+use super::log::Log;
+
+pub(super) fn check_settings(draws: &mut Stream) {
+    let limits = Limits { per_node: small(draws, 3), total: small(draws, 3) };
+    let [beat_interval, fence_delay, silence_max] = [3, 6, 9].map(|bound| {
+        if draws.chance(1, 32) { Duration::MAX } else { Duration::from_secs(draws.below(bound)) }
+    });
+    let settings = Settings { beat_interval, fence_delay, silence_max, limits, ..Settings::default() };
+    let is_valid = [1, beat_interval.as_nanos() * 2, fence_delay.as_nanos(), silence_max.as_nanos()]
+        .is_sorted()
+        && limits.per_node.min(limits.total) > 0;
+    assert_eq!(settings.validate().is_ok(), is_valid, "{settings:?}");
+}
+
+/// Requests a number of partitions at or just above a limit. The assignments are empty, so no request succeeds.
+pub(super) fn check_sizes(draws: &mut Stream, log: &Log) {
+    let Some((topic, record)) = log.metadata.topics().next() else { return };
+    let mut metadata = log.metadata.clone();
+    let total =
+        if draws.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX } + small::<usize>(draws, 2);
+    let added = total - metadata.partitions();
+    let from = u32::try_from(record.partitions.len()).expect("a few");
+    let command = Command::AddPartitions { topic, from, assignments: vec![Vec::new(); added] };
+    assert_eq!(metadata.judge(&command).is_err(), total > PARTITIONS_ACCEPTED);
+    let (result, _) = metadata.replay(log.index.next(), &command);
+    assert_eq!(matches!(result, Err(Refusal::TooManyPartitions(_))), total > PARTITIONS_MAX);
+
+    let result =
+        planning::assign(&metadata, "large", (0, added.try_into().expect("near the limit")), u16::MAX);
+    assert_eq!(matches!(result, Err(AssignError::TooMany(_))), total > PARTITIONS_MAX);
+
+    let change = Change { partition: PartitionId { topic, number: 0 }, from: Vec::new(), to: Vec::new() };
+    let part = PlanPart::First { last: metadata.last_plan() };
+    let command = Command::SubmitPlan { part, changes: vec![change; total], is_last: true };
+    let (result, _) = metadata.replay(log.index.next(), &command);
+    assert_eq!(result == Err(Refusal::PlanTooLarge), total > PARTITIONS_MAX);
+    assert_eq!(metadata, log.metadata, "a rejected command changed the metadata");
+}

@@ -1,0 +1,64 @@
+//! Simulates the cluster metadata and its controller, without Raft or replicas.
+//!
+//! ```text
+//!   processes ─► heartbeats ─► controller ─┐
+//!   partition leaders ─────────────────────┼─► delay, loss, duplicates ─► log ─► metadata ─► damaged snapshots
+//!   valid, stale and invalid commands ─────┘
+//! ```
+//!
+//! The metadata must accept exactly the valid commands and the consistent snapshots. After the faults end, the
+//! controller must restore every partition, and evacuate a node that is draining or lost.
+
+mod commands;
+mod limits;
+mod log;
+mod marks;
+mod snapshot;
+mod validity;
+mod world;
+
+use rivven_cluster::rng::Seed;
+
+use self::log::Log;
+use self::marks::Mark;
+use self::world::World;
+use super::{Component, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// Maximum number of commands of one tape.
+const COMMANDS_MAX: usize = 500;
+
+/// The world of the metadata and its controller.
+pub struct ControlPlane;
+
+impl Component for ControlPlane {
+    fn command(&self) -> String {
+        "metadata".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut world = World::new(Seed::new(seed).stream("metadata", 0), narrates);
+        let violation = caught(|| world.run()).err();
+        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    }
+}
+
+/// Applies metadata commands generated from a tape. Returns the number of accepted commands.
+///
+/// # Panics
+///
+/// Panics if the metadata violates an invariant.
+pub fn play_tape(tape: &[u8]) -> usize {
+    let mut draws = Seed::new(0).stream("metadata", 0).behind(tape);
+    let mut log = Log::default();
+    let mut accepted = 0;
+    for _ in 0..COMMANDS_MAX {
+        if draws.tape_left() == 0 {
+            break;
+        }
+        let (result, _) = log.apply(&commands::command(&mut draws, &log.metadata, log.index));
+        accepted += usize::from(result.is_ok());
+    }
+    snapshot::check_round_trip(&log.metadata);
+    accepted
+}

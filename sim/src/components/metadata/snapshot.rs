@@ -1,0 +1,104 @@
+//! Damages snapshots of the metadata. Decoding must accept exactly those that are still consistent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{NodeId, PartitionEpoch, TopicId};
+use rivven_cluster::partition::metadata::{
+    ActivePlan, Metadata, NodeRecord, NodeState, Partition, PlanId, Reassignment, Topic,
+};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::commands::{any_node, any_nodes, small};
+use super::validity::{is_replica_set, is_valid_spec};
+
+/// The encoding of [`Metadata`], without its checks.
+#[derive(Deserialize, Serialize)]
+struct Snapshot {
+    feature_level: u16,
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    topics: BTreeMap<TopicId, Topic>,
+    names: BTreeMap<String, TopicId>,
+    plan: Option<ActivePlan>,
+    last_plan: Option<PlanId>,
+}
+
+pub(super) fn check_round_trip(metadata: &Metadata) {
+    assert_eq!(codec::decode_state::<Metadata>(&codec::encode(metadata)).as_ref(), Ok(metadata));
+}
+
+/// Decodes a damaged snapshot of the metadata. Returns whether it was accepted.
+pub(super) fn check_damaged(draws: &mut Stream, metadata: &Metadata) -> bool {
+    let mut snapshot: Snapshot = codec::decode_state(&codec::encode(metadata)).expect("the same encoding");
+    snapshot.damage(draws);
+    let error = codec::decode_state::<Metadata>(&codec::encode(&snapshot)).err();
+    assert_eq!(error.is_none(), snapshot.is_consistent(), "{error:?} for {:?}", snapshot.topics);
+    error.is_none()
+}
+
+impl Snapshot {
+    fn damage(&mut self, draws: &mut Stream) {
+        let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
+        let Some(record) = partitions.nth(small(draws, 4)) else {
+            self.names.insert(format!("topic{}", draws.below(4)), TopicId::new(0));
+            return;
+        };
+        match draws.below(10) {
+            0 => drop(self.nodes.remove(&any_node(draws))),
+            1 => record.replicas = any_nodes(draws),
+            2 => record.in_sync = near(draws, &record.replicas),
+            3 => record.eligible = near(draws, &record.replicas),
+            4 => record.doubted = near(draws, &record.replicas),
+            5 => record.leader = any_nodes(draws).pop(),
+            6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + draws.below(2)),
+            7 => drop(self.names.pop_first()),
+            _ => {
+                let (original, target) = (near(draws, &record.replicas), near(draws, &record.replicas));
+                record.reassignment = Some(Box::new(Reassignment { original, target }));
+            }
+        }
+    }
+
+    fn is_consistent(&self) -> bool {
+        self.names == self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect()
+            && self.topics.values().all(|topic| {
+                is_valid_spec(&topic.spec) && topic.partitions.iter().all(|record| self.allows(topic, record))
+            })
+    }
+
+    fn allows(&self, topic: &Topic, record: &Partition) -> bool {
+        let Partition { replicas, in_sync, eligible, doubted, .. } = record;
+        let is_active = |node| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Active);
+        let lists = [&in_sync[..], eligible, doubted];
+        let listed = lists.concat();
+        let has_right_leader = match record.leader {
+            Some(leader) => in_sync.contains(&leader),
+            None => !in_sync.iter().chain(eligible).any(is_active),
+        };
+        has_right_leader
+            && is_replica_set(replicas)
+            && replicas.iter().all(|node| self.nodes.contains_key(node))
+            && lists.iter().all(|nodes| nodes.is_sorted())
+            && replicas.iter().filter(|node| listed.contains(node)).count() == listed.len()
+            && in_sync.iter().all(is_active)
+            && (eligible.is_empty() || in_sync.len() < usize::from(topic.spec.min_in_sync))
+            && i64::try_from(record.epoch.value()).is_ok()
+            && record.reassignment.as_ref().is_none_or(|moves| {
+                let both = BTreeSet::from_iter(moves.original.iter().chain(&moves.target));
+                is_replica_set(&moves.original)
+                    && is_replica_set(&moves.target)
+                    && both == replicas.iter().collect()
+            })
+    }
+}
+
+/// Returns some of the replicas in ascending order, sometimes followed by any node.
+fn near(draws: &mut Stream, replicas: &[NodeId]) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = replicas.iter().copied().filter(|_| draws.chance(1, 2)).collect();
+    nodes.sort_unstable();
+    if draws.chance(1, 4) {
+        nodes.push(any_node(draws));
+    }
+    nodes
+}

@@ -1,0 +1,167 @@
+//! A model of the commands that the metadata accepts. A command that requests the current state needs no current version.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::partition::metadata::command::Registration;
+use rivven_cluster::partition::metadata::{
+    Alteration, Command, Election, FenceReason, Metadata, NodeState, Partition, PlanPart, TopicSpec,
+};
+use rivven_cluster::partition::planner::Change;
+
+pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
+    validity(metadata, command) == Some(true)
+}
+
+/// Returns `None` if the subject of the command does not exist in the expected epoch.
+fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
+    let session = |node, epoch| metadata.node(node).filter(|record| record.epoch == epoch);
+    let current = |id, epoch| metadata.partition(id).filter(|record| record.epoch == epoch);
+    Some(match *command {
+        Command::RegisterNode(ref registration) => can_register(metadata, registration),
+        Command::FenceNode { node, epoch, seen, reason } => {
+            let record = session(node, epoch)?;
+            let is_known = reason != FenceReason::Disk || reason == record.reason;
+            record.changed == seen || (record.state == NodeState::Fenced && is_known)
+        }
+        Command::UnfenceNode { node, epoch, seen, applied } => {
+            let record = session(node, epoch)?;
+            let is_current = record.changed == seen && applied.value() >= epoch.value();
+            record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
+        }
+        Command::BeginShutdown { node, epoch, seen } => {
+            let record = session(node, epoch)?;
+            record.state == NodeState::ShuttingDown || (is_active(metadata, node) && record.changed == seen)
+        }
+        Command::SetDraining { node, seen, is_draining } => {
+            let record = metadata.node(node)?;
+            record.changed == seen || record.is_draining == is_draining
+        }
+        Command::SetShare { node, seen, weight, ref rack } => {
+            let record = metadata.node(node)?;
+            weight > 0 && (record.changed == seen || (record.weight == weight && record.rack == *rack))
+        }
+        Command::DeregisterNode { node, epoch } => {
+            session(node, epoch)?.state == NodeState::Fenced && metadata.partitions_of(node).count() == 0
+        }
+        Command::CreateTopic { ref spec, ref assignments } => match metadata.topic_named(&spec.name) {
+            Some((_, topic)) => topic.spec == *spec && topic.partitions.len() == assignments.len(),
+            None => is_valid_spec(spec) && can_assign(metadata, spec, assignments),
+        },
+        Command::DeleteTopic { topic } => metadata.topic(topic).is_some(),
+        Command::AddPartitions { topic, from, ref assignments } => {
+            let topic = metadata.topic(topic)?;
+            topic.partitions.len().try_into() == Ok(from) && can_assign(metadata, &topic.spec, assignments)
+        }
+        Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
+            let topic = metadata.topic(topic)?;
+            topic.version == version && min_in_sync.is_none_or(|min| (1..=topic.spec.replicas).contains(&min))
+        }
+        Command::AlterPartition(ref change) => {
+            can_alter(metadata, current(change.partition, change.epoch)?, change)
+        }
+        Command::AlterPartitions(_) => true,
+        Command::ElectLeader { partition, epoch, election } => {
+            can_elect(metadata, current(partition, epoch)?, election)
+        }
+        Command::StartReassignment { partition, epoch, ref target } => {
+            target.len() >= usize::from(metadata.topic(partition.topic)?.spec.min_in_sync)
+                && can_move(metadata, partition, current(partition, epoch)?, target)
+        }
+        Command::CancelReassignment { partition, epoch } => {
+            let record = current(partition, epoch)?;
+            can_move(metadata, partition, record, &record.reassignment.as_ref()?.original)
+        }
+        Command::SubmitPlan { part, ref changes, .. } => can_submit(metadata, part, changes),
+        Command::CancelPlan { plan } | Command::FinishPlan { plan } => metadata.plan()?.id == plan,
+        Command::SetFeatureLevel { from, to } => {
+            let supported = metadata.nodes().map(|(_, record)| record.features).min();
+            let level = metadata.feature_level();
+            to == level || (from == level && (level..=supported?).contains(&to))
+        }
+    })
+}
+
+fn can_register(metadata: &Metadata, new: &Registration) -> bool {
+    let is_free = match metadata.node(new.node) {
+        Some(old) if old.token == new.token && old.boot == new.boot => true,
+        Some(old) => new.known == Some(old.epoch) && old.state == NodeState::Fenced,
+        None => new.known.is_none(),
+    };
+    is_free && new.weight > 0 && new.features >= metadata.feature_level()
+}
+
+fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]) -> bool {
+    !assignments.is_empty()
+        && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
+        && assignments.iter().flatten().all(|node| is_active(metadata, *node))
+}
+
+fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bool {
+    record.leader == Some(change.leader)
+        && record.leader_epoch == change.leader_epoch
+        && change.in_sync.contains(&(change.leader, change.node_epoch))
+        && change.in_sync.iter().all(|(node, epoch)| {
+            record.replicas.contains(node)
+                && metadata.node(*node).is_some_and(|it| it.epoch == *epoch && it.state == NodeState::Active)
+                && (*node == change.leader || change.is_recovered || !record.is_recovering)
+        })
+}
+
+fn can_elect(metadata: &Metadata, record: &Partition, election: Election) -> bool {
+    match election {
+        Election::Preferred => record.in_sync.contains(&record.replicas[0]),
+        Election::Designated(node) => record.in_sync.contains(&node),
+        Election::Unclean(node) => {
+            record.leader.is_none() && record.replicas.contains(&node) && is_active(metadata, node)
+        }
+    }
+}
+
+/// New replicas must be on active nodes, and the replicas that are dropped must leave enough complete copies.
+fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[NodeId]) -> bool {
+    let original = record.reassignment.as_ref().map_or(&record.replicas, |moves| &moves.original);
+    let staying = [target, original].concat();
+    let mut complete = complete_replicas(record);
+    complete.retain(|node| is_active(metadata, *node));
+    let min_in_sync = metadata.topic(id.topic).expect("the partition exists").spec.min_in_sync;
+    is_replica_set(target)
+        && target.iter().all(|node| original.contains(node) || is_active(metadata, *node))
+        && record.keeps_everything(&staying)
+        && complete.iter().filter(|node| staying.contains(node)).count()
+            >= complete.len().min(min_in_sync.into())
+}
+
+fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
+    let is_next = match part {
+        PlanPart::First { last } => metadata.plan().is_none() && last == metadata.last_plan(),
+        PlanPart::Further { plan, from } => metadata.plan().is_some_and(|it| {
+            it.id == plan && !it.is_complete && !it.is_cancelled && it.changes.len().try_into() == Ok(from)
+        }),
+    };
+    let all = metadata.plan().into_iter().flat_map(|plan| &plan.changes).chain(changes);
+    is_next
+        && all.is_sorted_by(|a, b| a.partition < b.partition)
+        && changes.iter().all(|change| is_replica_set(&change.to))
+}
+
+pub(super) fn is_valid_spec(spec: &TopicSpec) -> bool {
+    !["", ".", ".."].contains(&spec.name.as_str())
+        && spec.name.len() < 250
+        && spec.name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+        && (1..=spec.replicas).contains(&spec.min_in_sync)
+}
+
+/// Returns whether a list has at least one node, and no node twice.
+pub(super) fn is_replica_set(nodes: &[NodeId]) -> bool {
+    !nodes.is_empty() && BTreeSet::from_iter(nodes).len() == nodes.len()
+}
+
+pub(super) fn is_active(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
+}
+
+/// Returns the replicas that have every committed record, according to the metadata.
+pub(super) fn complete_replicas(record: &Partition) -> Vec<NodeId> {
+    [&record.in_sync[..], &record.eligible].concat()
+}

@@ -1,0 +1,331 @@
+//! Runs the controller against five processes that fail, and an operator who sends arbitrary commands.
+
+use core::num::NonZeroU16;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::{BootId, NodeEpoch, NodeId, PartitionId, Token};
+use rivven_cluster::knobs::{Knob, Knobs};
+use rivven_cluster::partition::controller::{self, Controller, Heartbeat, NodeObservation, Settings};
+use rivven_cluster::partition::metadata::command::Registration;
+use rivven_cluster::partition::metadata::{
+    Alteration, Command, Delta, Election, FEATURE_LEVEL, FenceReason, Partition, TopicSpec,
+};
+use rivven_cluster::partition::planner::steps::Limits;
+use rivven_cluster::partition::planning;
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::Instant;
+
+use super::commands::{self, any_node, any_nodes, small};
+use super::log::Log;
+use super::marks::Mark;
+use super::validity::{is_active, is_valid};
+use super::{limits, snapshot};
+use crate::components::Counts;
+
+/// Number of heartbeat intervals with faults.
+const FAULTY_TICKS: u32 = 120;
+/// Number of heartbeat intervals within which the cluster must converge afterwards.
+const HEALING_TICKS: u32 = 400;
+
+pub(super) struct World {
+    draws: Stream,
+    narrates: bool,
+    pub(super) marks: Counts,
+    now: Instant,
+    log: Log,
+    settings: Settings,
+    controller: Controller,
+    /// The processes that are running.
+    processes: BTreeMap<NodeId, Registration>,
+    /// Time of the last heartbeat that the controller received in each session.
+    heard: BTreeMap<NodeEpoch, Instant>,
+    /// Commands that were proposed, and may still be applied.
+    in_flight: Vec<Command>,
+}
+
+impl World {
+    pub(super) fn new(mut draws: Stream, narrates: bool) -> World {
+        let settings = Settings {
+            silence_max: Duration::from_secs(draws.between(3, 6)),
+            unfence_hold_max: Duration::from_secs(draws.below(4)),
+            replace_after: Duration::from_secs(draws.between(1, 15)),
+            plan_patience: Duration::from_secs(draws.between(2, 10)),
+            limits: Limits { per_node: 1 << draws.below(2), total: 1 << draws.below(4) },
+            ..Settings::default()
+        };
+        let now = Instant::from_nanos(0);
+        World {
+            draws,
+            narrates,
+            marks: Counts::default(),
+            now,
+            log: Log::default(),
+            settings,
+            controller: Controller::start(settings, now),
+            processes: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            in_flight: Vec::new(),
+        }
+    }
+
+    pub(super) fn run(&mut self) {
+        let knobs = [Knob::PlanPart, Knob::PartitionsPerStep]
+            .map(|knob| (knob, NonZeroU16::new(1 << self.draws.below(6)).expect("not zero")));
+        let _scope = Knobs::from_iter(knobs).enter();
+        for _ in 0..20 {
+            self.operate();
+        }
+        self.heal(None);
+        let commands_max = 1 << self.draws.below(4);
+        for _ in 0..FAULTY_TICKS {
+            self.tick();
+            self.inject_fault();
+            for _ in 0..self.draws.between(0, commands_max) {
+                self.operate();
+            }
+            self.deliver_unreliably();
+        }
+        let retired = any_node(&mut self.draws);
+        self.marks.add(Mark::Evacuated, self.log.metadata.partitions_of(retired).next().is_some().into());
+        self.heal(Some(retired));
+        snapshot::check_round_trip(&self.log.metadata);
+        if self.draws.chance(1, 32) {
+            limits::check_sizes(&mut self.draws, &self.log);
+        }
+        limits::check_settings(&mut self.draws);
+    }
+
+    fn inject_fault(&mut self) {
+        let node = any_node(&mut self.draws);
+        match self.draws.below(48) {
+            0 | 1 => drop(self.processes.remove(&node)),
+            2..=7 => self.restart(node),
+            8 => {
+                self.controller = Controller::start(self.settings, self.now);
+                self.heard.clear();
+            }
+            9..=17 => {
+                // A late heartbeat of an earlier process, or one of an outdated process on another disk.
+                let Some(mut other) = self.processes.get(&node).cloned() else { return };
+                other.boot = BootId::new(other.boot.value().saturating_sub(1));
+                if self.draws.chance(1, 2) {
+                    other.token = Token::new(other.token.value() + 1);
+                    other.features = small(&mut self.draws, 3);
+                }
+                self.send_heartbeat(other);
+            }
+            18..=20 => self.shrink_partitions(),
+            21..=23 => self.log.check_losses(node, &any_nodes(&mut self.draws)),
+            24..=35 => {
+                let is_accepted = snapshot::check_damaged(&mut self.draws, &self.log.metadata);
+                self.marks.add(if is_accepted { Mark::SnapshotAccepted } else { Mark::SnapshotRejected }, 1);
+            }
+            36..=41 => self.create_topic(),
+            _ => {}
+        }
+    }
+
+    /// Starts a process on the registered disk. The previous start may have ended before it was registered.
+    fn restart(&mut self, node: NodeId) {
+        let record = self.log.metadata.node(node);
+        let token = record.map_or(Token::new(1), |record| record.token);
+        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.draws.between(1, 2));
+        let process = Registration {
+            is_durable: self.draws.chance(3, 4),
+            features: FEATURE_LEVEL,
+            rack: record.and_then(|record| record.rack.clone()),
+            ..Registration::new(node, token, boot, "node:1".parse().expect("a valid name"))
+        };
+        self.processes.insert(node, process);
+    }
+
+    fn create_topic(&mut self) {
+        let draws = &mut self.draws;
+        let name = format!("topic{}", draws.below(3));
+        let replicas = 1 + small::<u16>(draws, 4);
+        let min_in_sync = 1 + small::<u16>(draws, replicas.into());
+        let Ok(assignments) = planning::assign(&self.log.metadata, &name, (0, small(draws, 6)), replicas)
+        else {
+            return;
+        };
+        let recovery = commands::recovery(draws);
+        let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention: Retention::default() };
+        self.in_flight.push(Command::CreateTopic { spec, assignments });
+    }
+
+    /// Removes the followers of all partitions whose topics allow it, so that the controller must add replicas.
+    fn shrink_partitions(&mut self) {
+        for (partition, record) in self.log.metadata.all_partitions() {
+            let target = Vec::from_iter(record.leader);
+            self.in_flight.push(Command::StartReassignment { partition, epoch: record.epoch, target });
+        }
+    }
+
+    fn operate(&mut self) {
+        let mut command = commands::command(&mut self.draws, &self.log.metadata, self.log.index);
+        if self.draws.chance(1, 3) {
+            commands::distort(&mut self.draws, &self.log.metadata, &mut command);
+        }
+        if self.draws.chance(1, 4) {
+            self.in_flight.push(command);
+        } else {
+            self.apply(&command);
+        }
+    }
+
+    /// Advances the time by one heartbeat interval, in which the controller and the partition leaders propose commands.
+    fn tick(&mut self) {
+        self.now = self.now + self.settings.beat_interval;
+        for process in self.processes.clone().into_values() {
+            self.send_heartbeat(process);
+        }
+        let metadata = &self.log.metadata;
+        let observation = |_| NodeObservation { is_member: true, token: None, hint: None };
+        for command in self.controller.review(self.now, metadata, &observation).commands {
+            assert!(self.is_justified(&command), "the controller proposed {command:?}");
+            self.in_flight.push(command);
+        }
+        if let Some(plan) = metadata.plan() {
+            let schedule = controller::schedule(plan, metadata, self.settings.limits, |_| false);
+            assert_eq!(schedule.is_finished(), schedule.done + schedule.stale.len() == plan.changes.len());
+        }
+        for (id, record) in metadata.all_partitions() {
+            if self.draws.chance(1, 3) {
+                self.in_flight.extend(self.repair(id, record));
+            }
+        }
+    }
+
+    fn send_heartbeat(&mut self, registration: Registration) {
+        if let Some(record) = self.log.metadata.node(registration.node)
+            && (record.token, record.boot) == (registration.token, registration.boot)
+        {
+            self.heard.insert(record.epoch, self.now);
+        }
+        let heartbeat = Heartbeat { registration, applied: self.log.index, is_leaving: false };
+        self.controller.hear(self.now, heartbeat, &self.log.metadata);
+    }
+
+    /// The controller proposes valid commands. It ends a session that sends heartbeats only for a later process.
+    fn is_justified(&self, command: &Command) -> bool {
+        let is_silent =
+            |epoch, timeout: Duration| self.heard.get(epoch).is_none_or(|at| *at + timeout <= self.now);
+        if let Command::FenceNode { epoch, reason: FenceReason::Silent, .. } = command {
+            return is_silent(epoch, self.settings.silence_max);
+        }
+        if let Command::RegisterNode(new) = command
+            && let Some(old) = self.log.metadata.node(new.node)
+        {
+            let may_replace = if new.token == old.token {
+                new.boot > old.boot
+            } else {
+                is_silent(&old.epoch, self.settings.fence_delay)
+            };
+            return may_replace && is_valid(&self.log.metadata, command);
+        }
+        // The plan of an operator may have invalid targets.
+        let is_planned =
+            self.log.metadata.plan().is_some() && matches!(command, Command::StartReassignment { .. });
+        is_planned || is_valid(&self.log.metadata, command)
+    }
+
+    /// Returns the leader's proposal to add all active replicas to the ISR, or an unclean election if there is no leader.
+    fn repair(&self, partition: PartitionId, record: &Partition) -> Option<Command> {
+        let metadata = &self.log.metadata;
+        let session = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
+        let mut active = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
+        let Partition { leader_epoch, epoch, .. } = *record;
+        let Some(leader) = record.leader else {
+            return Some(Command::ElectLeader {
+                partition,
+                epoch,
+                election: Election::Unclean(active.next()?),
+            });
+        };
+        let in_sync: Vec<_> = active.map(|node| (node, session(node))).collect();
+        let is_news = in_sync.len() > record.in_sync.len() || record.is_recovering;
+        is_news.then_some(Command::AlterPartition(Alteration {
+            partition,
+            leader,
+            node_epoch: session(leader),
+            leader_epoch,
+            epoch,
+            in_sync,
+            is_recovered: true,
+            voids_earlier: false,
+        }))
+    }
+
+    /// Applies, delays, duplicates or loses each command in flight.
+    fn deliver_unreliably(&mut self) {
+        for command in core::mem::take(&mut self.in_flight) {
+            if self.draws.chance(2, 3) {
+                self.apply(&command);
+            }
+            if self.draws.chance(1, 3) {
+                self.in_flight.push(command);
+            }
+        }
+    }
+
+    fn deliver(&mut self) {
+        for command in core::mem::take(&mut self.in_flight) {
+            self.apply(&command);
+        }
+    }
+
+    fn apply(&mut self, command: &Command) {
+        let (result, deltas) = self.log.apply(command);
+        if self.narrates {
+            println!("{:?} {command:?}: {result:?}", self.now);
+        }
+        self.controller.note(self.now, command, &result, &deltas, &self.log.metadata);
+        self.marks.add(if result.is_ok() { Mark::Accepted } else { Mark::Rejected }, 1);
+        self.marks.add(Mark::Unclean, deltas.iter().any(|it| matches!(it, Delta::MayHaveLost(_))).into());
+    }
+
+    /// Restarts all nodes, and drains or stops the `retired` one. The cluster must converge.
+    fn heal(&mut self, retired: Option<NodeId>) {
+        self.deliver();
+        for node in (1..=5).filter_map(NodeId::new) {
+            self.restart(node);
+            let seen = self.log.metadata.node(node).map(|record| record.changed);
+            let is_draining = Some(node) == retired && seen.is_some() && self.draws.chance(1, 2);
+            self.apply(&Command::SetDraining { node, seen: seen.unwrap_or_default(), is_draining });
+            if Some(node) == retired && !is_draining {
+                self.processes.remove(&node);
+            }
+        }
+        for _ in 0..HEALING_TICKS {
+            self.tick();
+            self.deliver();
+            if self.unfinished_work(retired).is_none() {
+                break;
+            }
+        }
+        assert_eq!(self.unfinished_work(retired), None, "the cluster did not converge without {retired:?}");
+    }
+
+    /// Describes a node, partition or plan that has not converged.
+    fn unfinished_work(&self, retired: Option<NodeId>) -> Option<String> {
+        let metadata = &self.log.metadata;
+        for (node, process) in &self.processes {
+            if !is_active(metadata, *node) || metadata.node(*node).is_some_and(|it| it.boot != process.boot) {
+                return Some(format!("node {node}: {:?}", metadata.node(*node)));
+            }
+        }
+        for (id, record) in metadata.all_partitions() {
+            let spec = &metadata.topic(id.topic).expect("the partition exists").spec;
+            let is_restored = record.reassignment.is_none()
+                && record.in_sync.len() >= usize::from(spec.replicas)
+                && record.leader == Some(record.replicas[0])
+                && retired.is_none_or(|node| !record.replicas.contains(&node));
+            if !is_restored && record.replicas.iter().any(|node| self.processes.contains_key(node)) {
+                return Some(format!("partition {id}: {record:?} of {spec:?}"));
+            }
+        }
+        metadata.plan().map(|plan| format!("plan {}", plan.id))
+    }
+}

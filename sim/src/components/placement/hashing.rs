@@ -1,0 +1,183 @@
+//! Compares the hash ring and rendezvous hashing with a model that sorts all nodes for each key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::partition::{HashRing, Moved, RackPolicy, Rendezvous, RingError, RingNode, hash};
+use rivven_cluster::rng::Stream;
+
+/// Number of membership changes in one run.
+const CHANGES: usize = 16;
+/// Maximum number of points of one node on a ring.
+const POINTS_MAX: u32 = 1 << 20;
+
+/// A ring, a rendezvous set, and the nodes that both should have.
+#[derive(Clone)]
+struct Members {
+    points: u32,
+    nodes: BTreeMap<String, RingNode>,
+    ring: HashRing,
+    rendezvous: Rendezvous,
+}
+
+/// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
+pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
+    let points = 1 << draws.below(4);
+    let mut members = Members {
+        points,
+        nodes: BTreeMap::new(),
+        ring: HashRing::new(points),
+        rendezvous: Rendezvous::new(),
+    };
+    let mut moves = 0;
+    for _ in 0..CHANGES {
+        let before = members.clone();
+        members.change(draws);
+        if narrates {
+            println!("look up keys on {:?}", members.nodes.values());
+        }
+        members.check_equality(draws, &before);
+        let keys: Vec<u64> = (0..draws.below(12)).map(|_| any_key(draws)).collect();
+        let ranges = members.ring.diff(&before.ring);
+        for &key in &keys {
+            let count = usize::try_from(draws.below(8)).expect("small");
+            members.check_ring(key, count);
+            members.check_rendezvous(key, count, &before);
+            let (from, to) = (before.ring.owner(key), members.ring.owner(key));
+            let covering = ranges.iter().filter(|range| covers(range, hash::place(key)));
+            let reported = covering.map(|range| (range.from.as_deref(), range.to.as_deref()));
+            assert!(reported.eq((from != to).then_some((from, to))), "{ranges:?} is wrong for key {key}");
+            moves += u64::from(from != to);
+        }
+        members.check_bounded(&keys, draws.below(500));
+    }
+    moves
+}
+
+impl Members {
+    fn change(&mut self, draws: &mut Stream) {
+        if draws.chance(1, 500) {
+            let weight = POINTS_MAX / self.points;
+            let flood =
+                (0..=u32::MAX / POINTS_MAX).map(|id| RingNode { id: id.to_string(), weight, rack: None });
+            assert_eq!(self.ring.add_nodes(flood), Err(RingError::Full));
+        }
+        if draws.chance(1, 3) {
+            let id = any_id(draws);
+            let expected = self.nodes.remove(&id).map(drop).ok_or(RingError::Unknown(id.clone()));
+            assert_eq!(self.ring.remove_node(&id), expected);
+            assert_eq!(self.rendezvous.remove_node(&id), expected);
+            return;
+        }
+        let batch: Vec<RingNode> = (0..draws.between(1, 3)).map(|_| any_node(draws)).collect();
+        let (mut nodes, mut rendezvous) = (self.nodes.clone(), self.rendezvous.clone());
+        let expected = batch.iter().try_for_each(|node| {
+            let is_valid = node.weight > 0 && nodes.insert(node.id.clone(), node.clone()).is_none();
+            let result = rendezvous.add(node.clone());
+            assert_eq!(result.is_ok(), is_valid, "adding {node:?}: {result:?}");
+            result
+        });
+        assert_eq!(self.ring.add_nodes(batch), expected);
+        if expected.is_ok() {
+            self.nodes = nodes;
+            self.rendezvous = rendezvous;
+        }
+    }
+
+    /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
+    fn check_equality(&self, draws: &mut Stream, before: &Members) {
+        let points = self.points << draws.below(2);
+        let mut rebuilt = HashRing::new(points);
+        assert_eq!(rebuilt.add_nodes(before.nodes.values().cloned()), Ok(()));
+        assert_eq!(self.ring == rebuilt, points == self.points && self.nodes == before.nodes);
+    }
+
+    fn check_ring(&self, key: u64, count: usize) {
+        let mut order: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
+        order.sort_by_cached_key(|id| {
+            let node = hash::node(id);
+            let points = 0..self.points * self.nodes[*id].weight;
+            points.map(|number| hash::point(node, number).wrapping_sub(hash::place(key))).min()
+        });
+        assert_eq!(self.ring.owner(key), order.first().copied(), "owner of key {key}");
+        for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
+            assert_eq!(self.ring.replicas(key, count, policy), self.choose(&order, count, policy));
+        }
+    }
+
+    /// A node never ranks behind one with a lower score and no more weight, and other nodes do not affect their order.
+    fn check_rendezvous(&self, key: u64, count: usize, before: &Members) {
+        let mut order = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        assert_eq!(order.len(), self.nodes.len());
+        assert_eq!(self.rendezvous.owner(key), order.first().copied(), "owner of key {key}");
+        let score = |id: &str| hash::score(key, hash::node(id));
+        let is_ranked =
+            order.is_sorted_by(|a, b| score(a) >= score(b) || self.nodes[*a].weight > self.nodes[*b].weight);
+        assert!(is_ranked, "{order:?} is not ranked by the scores for key {key}");
+        for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
+            assert_eq!(self.rendezvous.replicas(key, count, policy), self.choose(&order, count, policy));
+        }
+        let mut earlier = before.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        earlier.retain(|id| self.nodes.contains_key(*id));
+        order.retain(|id| before.nodes.contains_key(*id));
+        assert_eq!(order, earlier, "a membership change reordered other nodes");
+    }
+
+    /// Returns the replicas of a key that prefers the nodes in this order.
+    fn choose<'a>(&self, order: &[&'a str], count: usize, policy: RackPolicy) -> Vec<&'a str> {
+        let mut racks = BTreeSet::new();
+        let (first, rest): (Vec<&str>, Vec<&str>) = order.iter().partition(|id| {
+            policy == RackPolicy::Ignore
+                || self.nodes[**id].rack.as_ref().is_none_or(|rack| racks.insert(rack))
+        });
+        first.into_iter().chain(rest).take(count).collect()
+    }
+
+    /// No node exceeds its bound, and a key passes only nodes that have reached theirs.
+    fn check_bounded(&self, keys: &[u64], permille: u64) {
+        let result = self.ring.assign_bounded(keys, permille);
+        assert_eq!(result.is_err(), self.nodes.is_empty() && !keys.is_empty(), "{result:?}");
+        let Ok(owners) = result else { return };
+        assert_eq!(owners.len(), keys.len());
+        let weights: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
+        let allowed = u64::try_from(keys.len()).expect("few") * (1000 + permille);
+        let bound = |id: &str| (allowed * u64::from(self.nodes[id].weight)).div_ceil(weights * 1000);
+        let load = |id: &str| owners.iter().map(|owner| u64::from(*owner == id)).sum::<u64>();
+        for (key, owner) in keys.iter().zip(&owners) {
+            assert!(load(owner) <= bound(owner), "{owner} exceeds its bound");
+            let order = self.ring.replicas(*key, usize::MAX, RackPolicy::Ignore);
+            for passed in order.iter().take_while(|id| *id != owner) {
+                assert_eq!(load(passed), bound(passed), "key {key} passed {passed}");
+            }
+        }
+    }
+}
+
+fn covers(range: &Moved, place: u64) -> bool {
+    place.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
+}
+
+fn any_node(draws: &mut Stream) -> RingNode {
+    let rack = draws.chance(3, 4).then(|| format!("rack{}", draws.below(3)));
+    RingNode { id: any_id(draws), weight: u32::try_from(draws.below(6)).expect("small"), rack }
+}
+
+/// Returns an ID whose length is near the limit for hashing without an allocation.
+fn any_id(draws: &mut Stream) -> String {
+    "n".repeat(usize::try_from(draws.between(50, 60)).expect("small"))
+}
+
+/// Returns a key that is often on or next to a point of a node.
+fn any_key(draws: &mut Stream) -> u64 {
+    if draws.chance(1, 2) {
+        return draws.draw();
+    }
+    let place = hash::point(hash::node(&any_id(draws)), 0).wrapping_add(draws.below(3)).wrapping_sub(1);
+    // This inverts the finalizer of MurmurHash3.
+    let mut key = place ^ (place >> 33);
+    for inverse in [0x9CB4_B2F8_1293_37DB, 0x4F74_430C_22A5_4005] {
+        key = key.wrapping_mul(inverse);
+        key ^= key >> 33;
+    }
+    assert_eq!(hash::place(key), place, "the hash has changed");
+    key
+}

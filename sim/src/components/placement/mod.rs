@@ -1,0 +1,49 @@
+//! Checks the algorithms that place replicas on nodes: the planner, the hash ring and rendezvous hashing.
+//!
+//! Each seed plans one generated cluster, and then adds and removes the nodes of a ring and of a rendezvous set.
+
+mod hashing;
+mod planner;
+
+use rivven_cluster::rng::Seed;
+
+use super::{Component, Counts, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// The world of the placement algorithms.
+pub struct Placements;
+
+impl Component for Placements {
+    fn command(&self) -> String {
+        "placement".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut draws = Seed::new(seed).stream("placement", 0);
+        let mut nodes = planner::nodes(&mut draws);
+        let mut placements = planner::placements(&mut draws);
+        planner::vary(&mut draws, &mut nodes, &mut placements);
+        if narrates {
+            println!("plan {placements:?}\non {nodes:?}");
+        }
+        let mut marks = Counts::default();
+        let result = caught(|| {
+            let changes = planner::check(&nodes, placements.clone());
+            marks.add("a plan changed a partition", u64::from(changes > 0));
+            planner::check_rejection(&mut draws, nodes, placements);
+            marks.add("a key changed its owner", hashing::run(&mut draws, narrates));
+        });
+        Outcome { trace: 0, marks, violation: result.err() }
+    }
+}
+
+/// Plans the placement of nodes and partitions generated from a tape. Returns the number of partitions that change.
+///
+/// # Panics
+///
+/// Panics if the plan violates an invariant.
+pub fn play_tape(tape: &[u8]) -> usize {
+    let mut draws = Seed::new(0).stream("planner", 0).behind(tape);
+    let nodes = planner::nodes(&mut draws);
+    planner::check(&nodes, planner::placements(&mut draws))
+}
