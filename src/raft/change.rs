@@ -112,6 +112,10 @@ impl Raft {
             return None;
         }
         assert_eq!(self.raw.raft.pending_conf_index, index.value(), "raft-rs takes what was checked");
+        // raft-rs counts the `data` of an entry as uncommitted until it reads the committed entry from the log. The log
+        // stores a change without `data`, so these bytes would never be released.
+        let appended = self.raw.raft.raft_log.unstable_entries().last().cloned();
+        self.raw.raft.reduce_uncommitted_size(appended.as_slice());
         Some(Position { index, term })
     }
 

@@ -224,3 +224,15 @@ fn removed_node_restarts_from_a_snapshot_that_excludes_it() {
         "others may need its vote: {votes:?}"
     );
 }
+
+#[test]
+fn committed_change_does_not_count_as_uncommitted_bytes() {
+    let flow = Flow { append_bytes_max: 8, uncommitted_bytes_max: 8, ..Flow::default() };
+    let mut member = Member::with_flow(1, newborn(1), flow);
+    member.time_out();
+    member.persist();
+    change(&mut member, Change::one(Step::AddLearner(node(7))));
+    member.persist();
+    member.propose(1);
+    assert_eq!(declined(&mut member), None);
+}
