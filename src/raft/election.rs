@@ -219,8 +219,9 @@ impl ElectionClock {
     fn tick(&mut self, raw: &mut RawNode<Log>) {
         self.ticked_until = self.ticked_until + TICK;
         let log = &raw.raft.raft_log;
-        let is_alone = raw.raft.prs().is_singleton() && raw.raft.state != StateRole::Leader;
-        if is_alone && log.persisted != log.last_index() {
+        // `is_singleton` of raft-rs misses a joint membership whose old and new voter are the same node.
+        let is_alone = || raw.raft.prs().conf().voters().ids().iter().all(|id| id == raw.raft.id);
+        if raw.raft.state != StateRole::Leader && log.persisted != log.last_index() && is_alone() {
             return;
         }
         raw.tick();

@@ -236,3 +236,19 @@ fn committed_change_does_not_count_as_uncommitted_bytes() {
     member.propose(1);
     assert_eq!(declined(&mut member), None);
 }
+
+#[test]
+fn only_voter_of_a_joint_membership_campaigns_once_its_log_is_durable() {
+    let mut recovered = newborn(1);
+    let add = Change::Steps(vec![Step::AddLearner(node(2)), Step::AddLearner(node(3))]);
+    let joint = recovered.snapshot.membership.after(&add, recovered.snapshot.at.term);
+    recovered.snapshot.membership = joint.expect("new IDs");
+    let mut member = Member::new(1, recovered);
+    member.time_out();
+    member.handle(Input::StepDown);
+    member.time_out();
+    assert_eq!(member.role(), Role::Follower);
+    member.persist();
+    member.time_out();
+    assert_eq!(member.role(), Role::Leader);
+}
