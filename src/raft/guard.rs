@@ -11,7 +11,7 @@
 
 use raft::{RawNode, StateRole};
 
-use super::log::{BIRTH, Log};
+use super::log::{BIRTH, INDEX_MAX, Log};
 use super::message::{Body, CONTEXT_BYTES, Entry, Message, Position, Verdict};
 use crate::base::id::{LogIndex, NodeId, Term};
 
@@ -101,8 +101,6 @@ impl Refusal {
 
 /// Maximum distance between the term of a message and the term of this node.
 pub(super) const TERM_LEAP_MAX: u64 = 1 << 20;
-/// Highest index that a peer may send. No log reaches it, and no arithmetic with it overflows.
-pub(super) const INDEX_MAX: u64 = 1 << 60;
 
 /// Checks `message` from the peer `from`, as named by its certificate.
 pub(super) fn admit(node: &View<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {

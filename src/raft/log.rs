@@ -24,6 +24,8 @@ use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
 use crate::base::primitives::{to_u64, to_usize};
 
+/// Highest index that a peer may send or a snapshot may have. No log reaches it, and no arithmetic with it overflows.
+pub(super) const INDEX_MAX: u64 = 1 << 60;
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
 const ENTRIES_PER_STEP: usize = 4096;
 /// Maximum size of these entries, in bytes.
@@ -88,6 +90,9 @@ impl Log {
         hard_state: HardState,
         entries: Vec<Entry>,
     ) -> Result<Log, RecoveryError> {
+        if snapshot.at.index.value() > INDEX_MAX {
+            return Err(RecoveryError::Gap { after: BIRTH, found: snapshot.at });
+        }
         let mut last = snapshot.at;
         for entry in &entries {
             if entry.at.index.value() != last.index.value() + 1 || entry.at.term < last.term {
@@ -399,6 +404,13 @@ mod tests {
         assert_eq!(log.term(2), Err(StorageError::Compacted.into()));
         assert_eq!(log.snapshot(0, 2).unwrap().get_metadata().index, 4);
         assert!(log.snapshot(5, 2).is_err());
+    }
+
+    #[test]
+    fn recovery_rejects_snapshot_index_that_would_overflow() {
+        let at = entry(u64::MAX, 1).at;
+        let error = Log::recover(Snapshot { at, ..birth() }, hard_state(1, 1), Vec::new()).unwrap_err();
+        assert_eq!(error, RecoveryError::Gap { after: BIRTH, found: at });
     }
 
     #[test]

@@ -20,7 +20,8 @@
 use raft::eraftpb::{self, MessageType};
 use raft::{StateRole, Storage as _};
 
-use super::guard::{INDEX_MAX, Refusal};
+use super::guard::Refusal;
+use super::log::INDEX_MAX;
 use super::membership::Membership;
 use super::message::{Position, Snapshot};
 use super::{BIRTH, Output, Raft};
