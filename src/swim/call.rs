@@ -96,7 +96,7 @@ impl Swim {
 
     /// Expires requests for which the driver has reported neither an answer nor a failure.
     pub(super) fn forget_calls(&mut self) {
-        let patience = self.period() * PATIENCE_PERIODS;
+        let patience = self.period().saturating_mul(PATIENCE_PERIODS);
         while let Some(oldest) = self.calls.open.first_entry() {
             if self.now < oldest.get().asked + patience {
                 return;

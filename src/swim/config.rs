@@ -242,7 +242,7 @@ impl Timing {
     /// Returns the longest suspicion timeout in a cluster of `n` members. It applies while no other member
     /// confirms it.
     pub(super) fn suspicion_longest(&self, n: usize) -> Duration {
-        self.suspicion_shortest(n) * self.suspicion_beta.max(1)
+        self.suspicion_shortest(n).saturating_mul(self.suspicion_beta.max(1))
     }
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
@@ -262,7 +262,7 @@ impl Timing {
     pub(super) fn sync_every(&self, n: usize) -> Duration {
         let rounds = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
         let factor = rounds.saturating_sub(4).max(1);
-        self.sync_interval * u32::try_from(factor).unwrap_or(1)
+        self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
     }
 }
 

@@ -92,7 +92,9 @@ impl Swim {
             return;
         }
         // Members that died recently are more likely to be back, so they get half of the other attempts.
-        let recently = self.tombstones.recently_dead(self.now, self.config.timing.recently_dead * RECENTLY);
+        let recently = self
+            .tombstones
+            .recently_dead(self.now, self.config.timing.recently_dead.saturating_mul(RECENTLY));
         if recently > 0 && self.draws.heal.chance(1, 2) {
             let bound = to_u64(recently);
             let chosen = to_usize(self.draws.heal.below(bound));

@@ -82,7 +82,7 @@ impl Probing {
         let estimate = self.round_trip.map_or(ceiling, |trip| {
             Duration::from_nanos(trip.smoothed.saturating_add(trip.variation.saturating_mul(4)))
         });
-        estimate.clamp(TIMEOUT_MIN.min(ceiling), ceiling) * (self.awareness + 1)
+        estimate.clamp(TIMEOUT_MIN.min(ceiling), ceiling).saturating_mul(self.awareness + 1)
     }
 
     fn note_round_trip(&mut self, sample: Duration) {
@@ -110,7 +110,7 @@ impl Swim {
     fn begin_period(&mut self) {
         let now = self.now;
         self.conclude_probe();
-        let whole = self.period() * (self.probing.awareness + 1);
+        let whole = self.period().saturating_mul(self.probing.awareness + 1);
         self.probing.next = self.probing.next + whole;
         if self.probing.next <= now {
             self.probing.next = now + whole;

@@ -51,7 +51,7 @@ impl Swim {
         };
         let sequence = self.probing.number();
         let wait = Duration::from_millis(u64::from(nack_after_ms.max(1)));
-        let nack_at = self.now + wait.min(self.period() * NACK_AFTER_PERIODS_MAX);
+        let nack_at = self.now + wait.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
         let ends = nack_at + LINGER;
         let relay = Relay { sequence, asker, asker_sequence, target, nack_at: Some(nack_at), ends };
         self.relays.all.push_back(relay);

@@ -75,7 +75,7 @@ impl Sender {
 impl Swim {
     /// Checks that no updates have been queued for two periods.
     pub(super) fn is_settled(&self) -> bool {
-        self.sender.settled_since.is_some_and(|since| self.now >= since + self.period() * 2)
+        self.sender.settled_since.is_some_and(|since| self.now >= since + self.period().saturating_mul(2))
     }
 
     /// Checks that the queue has been too long for half a period.

@@ -179,7 +179,7 @@ impl Swim {
         if self.syncing.failed.len() == FAILED_MAX {
             self.syncing.failed.pop_front();
         }
-        self.syncing.failed.push_back((self.now + self.period() * BACK_OFF_PERIODS, with));
+        self.syncing.failed.push_back((self.now + self.period().saturating_mul(BACK_OFF_PERIODS), with));
     }
 
     /// Returns the entries in all buckets whose hashes differ from `theirs`.
@@ -354,7 +354,7 @@ impl Swim {
             let to = self.target_at(place);
             self.stats.accusations_passed_on += 1;
             self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Accusation(epoch));
-            self.syncing.notified.push_back((self.now + self.period() * 2, id, epoch));
+            self.syncing.notified.push_back((self.now + self.period().saturating_mul(2), id, epoch));
             notified += 1;
         }
     }

@@ -560,3 +560,17 @@ fn a_member_takes_about_fifty_bytes() {
         assert!(bytes <= most * to_usize(members), "{bytes} bytes for {members} members");
     }
 }
+
+#[test]
+fn unlimited_durations_do_not_overflow() {
+    let forever = Timing { suspicion_min: Some(Duration::MAX), sync_interval: Duration::MAX, ..Timing::LAN };
+    assert_eq!(forever.sync_every(1000), Duration::MAX);
+    for timing in [forever, Timing { recently_dead: Duration::MAX, ..Timing::LAN }] {
+        let mut swim = started(Config { timing, ..config() }, 3);
+        for _ in 0..500 {
+            swim.handle_timeout(swim.deadline().unwrap());
+            drain(&mut swim);
+        }
+        assert_eq!(swim.size(), if timing == forever { 3 } else { 1 });
+    }
+}
