@@ -62,10 +62,9 @@ impl Swim {
     pub(super) fn relay_acknowledged(&mut self, source: NodeId, sequence: u32) -> bool {
         let is_it = |relay: &Relay| relay.sequence == sequence && relay.target == source;
         let Some(position) = self.relays.all.iter().position(is_it) else { return false };
-        if let Some(relay) = self.relays.all.remove(position) {
-            let body = Body::About { target: relay.target };
-            self.send(relay.asker, Kind::ForwardedAck, body, relay.asker_sequence, FirstItem::Nothing);
-        }
+        let relay = self.relays.all.remove(position).expect("it was just found");
+        let body = Body::About { target: relay.target };
+        self.send(relay.asker, Kind::ForwardedAck, body, relay.asker_sequence, FirstItem::Nothing);
         true
     }
 

@@ -190,11 +190,8 @@ impl Swim {
         Update::Alive { record, metadata: metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX) }
     }
 
-    /// Returns the state of a member as an update.
-    pub(super) fn update_of(&self, place: MemberIndex) -> Update<'_> {
-        if place == MemberIndex::OWN {
-            return self.own_update();
-        }
+    /// Returns the state of another member as an update.
+    fn update_of(&self, place: MemberIndex) -> Update<'_> {
         let entry = self.table.entry(place);
         let (id, epoch) = (entry.id(), entry.epoch);
         match entry.state {

@@ -69,7 +69,7 @@ impl Suspicion {
     /// Checks that another accuser shortens the timeout.
     fn counts(&self, accuser: u16) -> bool {
         let is_enough = self.confirmations() >= usize::from(self.timeout_range.confirmations);
-        !is_enough && !self.accusers.contains(&accuser) && self.accusers.contains(&0)
+        !is_enough && !self.accusers.contains(&accuser)
     }
 
     fn confirmations(&self) -> usize {
@@ -223,9 +223,8 @@ impl Suspicions {
         if is_news {
             self.change(place, |suspicion| {
                 suspicion.latest = by;
-                if let Some(free) = suspicion.accusers.iter_mut().find(|accuser| **accuser == 0) {
-                    *free = accuser;
-                }
+                let free = suspicion.accusers.iter_mut().find(|accuser| **accuser == 0);
+                *free.expect("each confirmation that counts has a slot") = accuser;
             });
         }
         is_news

@@ -363,9 +363,10 @@ impl Swim {
     pub(super) fn doubt_accused(&mut self) {
         let most = 3.max(self.table.size() / 20);
         let mut doubted = 0;
-        while doubted < most && self.syncing.notified.front().is_some_and(|(until, _, _)| *until <= self.now)
+        while doubted < most
+            && let Some((_, id, epoch)) =
+                self.syncing.notified.pop_front_if(|(until, _, _)| *until <= self.now)
         {
-            let Some((_, id, epoch)) = self.syncing.notified.pop_front() else { return };
             let Some(place) = self.table.find(id) else { continue };
             let (state, held) = self.held(place);
             if state == State::Alive && held <= epoch {

@@ -364,7 +364,7 @@ impl Swim {
     }
 
     fn forget_oldest(&mut self) {
-        let Some((_, id, epoch)) = self.tombstones.all.pop_front() else { return };
+        let (_, id, epoch) = self.tombstones.all.pop_front().expect("the caller has seen a tombstone");
         let Some(place) = self.table.find(id) else { return };
         if self.held(place).0.is_live() || self.held(place).1 != epoch {
             return;
