@@ -33,3 +33,23 @@ impl CommittedEntries {
         Some(entries)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::NodeId;
+    use crate::raft::{BIRTH, HardState, Membership, Snapshot};
+
+    #[test]
+    fn copy_cannot_start_outside_the_log() {
+        let snapshot = Snapshot {
+            at: BIRTH,
+            membership: Membership::of_voters(NodeId::new(1)),
+            state: bytes::Bytes::new(),
+        };
+        let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
+        let log = Log::recover(snapshot, hard_state, Vec::new()).unwrap();
+        let exists = |index| CommittedEntries::after(&log, LogIndex::new(index), BIRTH.index).is_some();
+        assert_eq!([0, 1, 2].map(exists), [false, true, false]);
+    }
+}

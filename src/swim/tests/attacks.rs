@@ -238,3 +238,12 @@ fn accusation_is_forwarded_despite_matching_membership_hash() {
     let told = sent(&pass(&mut swim, 300));
     assert!(told.iter().any(|(to, kind, _)| (*to, *kind) == (3, Kind::Gossip)), "{told:?}");
 }
+
+#[test]
+fn queue_of_accused_members_is_bounded() {
+    let mut swim = member(2);
+    for _ in 0..70_000 {
+        swim.accuse(node(2), epoch(0));
+    }
+    assert_eq!(swim.syncing.accused(), 65_536);
+}
