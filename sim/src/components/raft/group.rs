@@ -1,0 +1,303 @@
+//! The members and the network between them, with the rules that their outputs must follow.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, NodeId, RequestId, Term};
+use rivven_cluster::machine::Machine;
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::raft::{
+    BIRTH, Content, Entry, HardState, Input, Membership, Message, Output, Proposal, Recovered, Refusal, Role,
+    Snapshot,
+};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::Instant;
+
+use super::marks::Mark;
+use super::member::Member;
+use super::settings::Settings;
+use crate::components::Counts;
+use crate::kit::runtime::choice::below;
+
+/// Maximum number of messages in flight. If there are more, the oldest are lost.
+const WIRE_MAX: usize = 64;
+
+pub(super) struct Group {
+    pub(super) draws: Stream,
+    pub(super) settings: Settings,
+    pub(super) members: Vec<Member>,
+    /// Messages in flight, each with its sender.
+    pub(super) wire: Vec<(NodeId, Message)>,
+    /// Member whose incoming messages are lost.
+    pub(super) isolated: Option<usize>,
+    /// Leader of each term (Raft §5.2).
+    leaders: BTreeMap<Term, NodeId>,
+    /// Entry that was applied at each index (Raft §5.4.3).
+    pub(super) committed: BTreeMap<LogIndex, Entry>,
+    /// The committed memberships, oldest first.
+    pub(super) memberships: Vec<Membership>,
+    pub(super) requests: u64,
+    /// How often timers fire and processes end, from 0 to 3.
+    pub(super) unrest: usize,
+    /// Whether messages may be falsified in ways that their receiver cannot detect.
+    pub(super) lies: bool,
+    /// Whether a message was falsified. From then on, the members need not agree.
+    pub(super) has_lied: bool,
+    pub(super) narrates: bool,
+    pub(super) marks: Counts,
+}
+
+impl Group {
+    pub(super) fn new(mut draws: Stream, membership: &Membership, settings: &Settings) -> Group {
+        let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
+        let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
+        let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
+        let start = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
+        Group {
+            lies: draws.chance(1, 4),
+            unrest: below(&mut draws, 4),
+            draws,
+            settings: settings.clone(),
+            members: membership.members().map(start).collect(),
+            wire: Vec::new(),
+            isolated: None,
+            leaders: BTreeMap::new(),
+            committed: BTreeMap::new(),
+            memberships: vec![membership.clone()],
+            requests: 0,
+            has_lied: false,
+            narrates: false,
+            marks: Counts::default(),
+        }
+    }
+
+    pub(super) fn draw(&mut self, bound: usize) -> usize {
+        below(&mut self.draws, bound)
+    }
+
+    /// Returns the last index that any member has applied.
+    pub(super) fn last_applied(&self) -> LogIndex {
+        self.committed.last_key_value().map_or(BIRTH.index, |(index, _)| *index)
+    }
+
+    /// Takes one step. The order and the bounds of its draws define the meaning of the fuzzer's tapes.
+    pub(super) fn fault_or_progress(&mut self) {
+        let slot = self.draw(self.members.len());
+        match self.draw(61 + 6 * self.unrest) {
+            0..=2 => self.time_out(slot),
+            3..=34 => self.deliver_with_faults(),
+            35..=55 => self.write(slot),
+            56..=59 => self.propose(slot),
+            60 => self.restart(slot),
+            more if more % 2 == 0 => self.time_out(slot),
+            _ => self.restart(slot),
+        }
+        self.settle(slot);
+        let excess = self.wire.len().saturating_sub(WIRE_MAX);
+        self.wire.drain(..excess);
+    }
+
+    /// Takes one step without a fault. The earliest timer fires only if the disks and the network are idle.
+    pub(super) fn progress(&mut self) {
+        let slot = self.draw(self.members.len());
+        while !self.members[slot].writes.is_empty() {
+            self.write(slot);
+        }
+        self.settle(slot);
+        if !self.wire.is_empty() {
+            let (from, message) = self.wire.remove(0);
+            self.deliver(from, message);
+        } else if self.members.iter().all(|member| member.writes.is_empty()) {
+            let timers = self
+                .members
+                .iter()
+                .enumerate()
+                .filter_map(|(slot, member)| Some((member.raft.deadline()?, slot)));
+            let Some((due, slot)) = timers.min() else { return };
+            for member in &mut self.members {
+                member.now = member.now.max(due);
+            }
+            self.time_out(slot);
+            self.settle(slot);
+        }
+    }
+
+    /// Passes an input to a member, without polling it.
+    pub(super) fn handle(&mut self, slot: usize, input: Input) {
+        let member = &mut self.members[slot];
+        if self.narrates {
+            println!("{} node {} <- {input:?}", member.now, member.id);
+        }
+        member.raft.handle(member.now, input);
+    }
+
+    pub(super) fn time_out(&mut self, slot: usize) {
+        let member = &mut self.members[slot];
+        if let Some(due) = member.raft.deadline() {
+            member.now = member.now.max(due);
+            if self.narrates {
+                println!("{} node {} times out", member.now, member.id);
+            }
+            member.raft.handle_timeout(member.now);
+        }
+    }
+
+    /// Delivers a message once, repeatedly or not at all.
+    fn deliver_with_faults(&mut self) {
+        if self.wire.is_empty() {
+            return;
+        }
+        // Mostly in order, since otherwise an election hardly ever completes.
+        let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
+        let fate = self.draw(16);
+        let (from, mut message) = if fate == 0 { self.wire[place].clone() } else { self.wire.remove(place) };
+        if fate == 1 {
+            return;
+        }
+        if self.lies && fate == 2 {
+            self.has_lied = true;
+            message.term = Term::new(self.draws.below(8));
+        }
+        self.deliver(from, message);
+    }
+
+    fn deliver(&mut self, from: NodeId, message: Message) {
+        let to = slot_of(message.to);
+        if self.isolated != Some(to) {
+            self.handle(to, Input::Message { from, message });
+            self.settle(to);
+        }
+    }
+
+    /// Completes the oldest write of a disk, and sends the messages that waited for it.
+    fn write(&mut self, slot: usize) {
+        let member = &mut self.members[slot];
+        let Some(number) = member.write() else { return };
+        while let Some((_, message)) = member.held.pop_front_if(|(until, _)| *until <= number) {
+            self.wire.push((member.id, message));
+        }
+        self.handle(slot, Input::Persisted(number));
+    }
+
+    /// Sends a proposal of a client, mostly to a leader.
+    pub(super) fn propose(&mut self, slot: usize) {
+        let leader = self.members.iter().position(Member::is_leader);
+        let slot = leader.filter(|_| self.requests % 4 != 3).unwrap_or(slot);
+        let proposal = self.proposal(slot);
+        self.handle(slot, Input::Propose(vec![proposal]));
+        self.settle(slot);
+    }
+
+    /// Makes a unique proposal, to which the member then owes a reply.
+    pub(super) fn proposal(&mut self, slot: usize) -> Proposal {
+        self.requests += 1;
+        let id = RequestId::new(self.requests);
+        self.members[slot].requests.insert(id);
+        Proposal { id, command: Bytes::from(self.requests.to_le_bytes().to_vec()) }
+    }
+
+    /// Ends a process, and starts another one on its disk.
+    fn restart(&mut self, slot: usize) {
+        let member = &mut self.members[slot];
+        if self.narrates {
+            println!("{} node {} restarts", member.now, member.id);
+        }
+        *member = Member::start(member.id, member.boot + 1, member.disk.clone(), member.now, &self.settings);
+    }
+
+    /// Carries out the outputs of a member.
+    pub(super) fn settle(&mut self, slot: usize) {
+        self.apply(slot);
+        while let Some(output) = self.members[slot].raft.poll() {
+            self.carry_out(slot, output);
+            self.apply(slot);
+            self.members[slot].raft.assert_invariants();
+        }
+        let member = &self.members[slot];
+        assert!(member.requests.is_empty(), "{:?} have no reply", member.requests);
+        assert!(member.reads.len() <= usize::from(member.is_leader()), "a read round has no reply");
+    }
+
+    fn carry_out(&mut self, slot: usize, output: Output) {
+        let member = &mut self.members[slot];
+        if self.narrates {
+            println!("{} node {} -> {output:?}", member.now, member.id);
+        }
+        match output {
+            Output::Persist(persist) => member.writes.push_back(persist),
+            Output::Send { message, after: Some(number) } => member.held.push_back((number, message)),
+            Output::Send { message, after: None } => self.wire.push((member.id, message)),
+            Output::SendSnapshot { to } => _ = member.transfers.insert(to),
+            Output::Commit(entries) => member.unapplied.extend(entries),
+            Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
+                for id in ids {
+                    assert!(member.requests.remove(&id), "{id:?} has two replies");
+                }
+            }
+            Output::ReadAt { round, index } => {
+                let applied = member.reads.remove(&round).expect("a read round has one reply");
+                assert!(applied <= index || self.has_lied, "a read at {index} misses entry {applied}");
+                self.marks.add(Mark::Read, 1);
+            }
+            Output::ReadLost { round } => {
+                _ = member.reads.remove(&round).expect("a read round has one reply")
+            }
+            Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_lied => {}
+            Output::Standing(standing) => {
+                if standing.role == Role::Leader {
+                    let leader = *self.leaders.entry(standing.term).or_insert(member.id);
+                    assert_eq!(leader, member.id, "two members lead in {}", standing.term);
+                }
+            }
+            Output::Membership(membership) => {
+                assert!(self.memberships.contains(&membership), "{membership:?} was never committed");
+            }
+            Output::Refused { refusal, .. } => {
+                let is_malformed = matches!(
+                    refusal,
+                    Refusal::MalformedAppend | Refusal::MalformedBallot | Refusal::MalformedContext
+                );
+                assert!(!is_malformed && !refusal.is_alarming(), "a valid message is rejected: {refusal:?}");
+            }
+        }
+    }
+
+    fn apply(&mut self, slot: usize) {
+        while !self.members[slot].is_stalled {
+            let member = &mut self.members[slot];
+            let Some(entry) = member.unapplied.pop_front() else { return };
+            assert_eq!(entry.at.index, member.applied.next(), "entries are applied in order");
+            member.applied = entry.at.index;
+            self.handle(slot, Input::Applied(entry.at.index));
+            if !self.has_lied {
+                self.check_applied(entry);
+            }
+        }
+    }
+
+    fn check_applied(&mut self, entry: Entry) {
+        let holders =
+            self.members.iter().filter(|member| member.has_stored(&entry)).map(|member| member.id).collect();
+        let is_durable = self.memberships.iter().any(|membership| membership.is_quorum(&holders));
+        assert!(is_durable, "{:?} is committed, and only on the disks of {holders:?}", entry.at);
+        if let Some(known) = self.committed.get(&entry.at.index) {
+            assert_eq!(*known, entry, "two members apply different entries");
+            return;
+        }
+        if let Content::Change(change) = &entry.content {
+            let next = self.membership().after(change, entry.at.term);
+            self.memberships.push(next.expect("a leader appends only valid changes"));
+            self.marks.add(Mark::Changed, 1);
+        }
+        self.committed.insert(entry.at.index, entry);
+    }
+
+    /// Returns the latest committed membership.
+    pub(super) fn membership(&self) -> &Membership {
+        self.memberships.last().expect("a group has founders")
+    }
+}
+
+pub(super) fn slot_of(id: NodeId) -> usize {
+    to_usize(id.value() - 1)
+}

@@ -1,0 +1,185 @@
+//! Draws messages, snapshots and durable states near the state of a member, which must reject the invalid ones.
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, Term};
+use rivven_cluster::machine::Machine;
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::raft::{
+    Ballot, Body, Content, Entry, Input, Message, Output, Position, Verdict, admit_first_snapshot,
+};
+
+use super::group::Group;
+use super::marks::Mark;
+use super::member::Member;
+use super::memberships::{draw_change, draw_decoded};
+use crate::kit::runtime::choice::pick;
+
+/// Highest index and term that a peer may send.
+const NUMBER_MAX: u64 = 1 << 60;
+
+impl Group {
+    pub(super) fn offer_invalid_input(&mut self) {
+        let slot = self.draw(self.members.len());
+        self.settle(slot);
+        match self.draw(8) {
+            0 => self.offer_snapshot(slot),
+            1 => self.damage_state(slot),
+            _ => self.offer_message(slot),
+        }
+    }
+
+    /// Draws a number that is mostly close to `value`.
+    fn near(&mut self, value: u64) -> u64 {
+        let above = value.saturating_add(1);
+        *pick(
+            &mut self.draws,
+            &[0, 1, value.saturating_sub(1), value, value, value, value, above, above, u64::MAX],
+        )
+    }
+
+    fn position_near(&mut self, at: Position) -> Position {
+        Position {
+            index: LogIndex::new(self.near(at.index.value())),
+            term: Term::new(self.near(at.term.value())),
+        }
+    }
+
+    /// Draws a position that is mostly close to the last index and the term of a member.
+    fn position(&mut self, slot: usize) -> Position {
+        let raft = &self.members[slot].raft;
+        self.position_near(Position { index: raft.indexes().last, term: raft.standing().term })
+    }
+
+    fn offer_message(&mut self, slot: usize) {
+        let from = pick(&mut self.draws, &self.members).id;
+        let body = self.draw_body(slot);
+        let member = &self.members[slot];
+        let before = (member.raft.standing(), member.raft.indexes());
+        let leap = *pick(&mut self.draws, &[0, 0, 0, 1, 1 << 21]);
+        let message = Message { to: member.id, term: Term::new(before.0.term.value() + leap), body };
+        let is_stranger = !member.raft.membership().contains(from);
+        let is_invalid = if leap > 1 {
+            // The receiver approaches the term of a member or of a possible leader.
+            is_stranger && !matches!(message.body, Body::Heartbeat { .. })
+        } else {
+            from == member.id || is_impossible(&message, member)
+        };
+        if is_invalid {
+            self.handle(slot, Input::Message { from, message: message.clone() });
+            let raft = &mut self.members[slot].raft;
+            assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
+            assert_eq!((raft.standing(), raft.indexes()), before, "a rejected message has an effect");
+            self.marks.add(Mark::RejectedMessage, 1);
+        } else if self.lies && leap <= 1 {
+            self.has_lied = true;
+            self.handle(slot, Input::Message { from, message });
+        }
+        self.settle(slot);
+    }
+
+    fn draw_body(&mut self, slot: usize) -> Body {
+        let (at, commit) = (self.position(slot), self.position(slot));
+        let ballot = Ballot { last: at, commit, transfer: self.draws.chance(1, 2) };
+        let verdict = Verdict { granted: self.draws.chance(1, 2), commit };
+        let context = Bytes::from(vec![0; *pick(&mut self.draws, &[0, 1, 24])]);
+        let commit = commit.index;
+        match self.draw(13) {
+            0 => Body::AppendAccepted { index: at.index, commit },
+            1 => Body::AppendRejected { index: self.position(slot).index, hint: at, commit },
+            2 => Body::Vote(ballot),
+            3 => Body::PreVote(ballot),
+            4 => Body::VoteResponse(verdict),
+            5 => Body::PreVoteResponse(verdict),
+            6 => Body::Heartbeat { commit, context },
+            7 => Body::HeartbeatResponse { commit, context },
+            8 => Body::TimeoutNow,
+            _ => {
+                let mut entries = Vec::new();
+                for offset in 1..=self.draws.below(3) {
+                    let index = LogIndex::new(at.index.value().wrapping_add(offset));
+                    let content = Content::Change(draw_change(&mut self.draws, to_u64(self.members.len())));
+                    entries.push(Entry { at: self.position_near(Position { index, ..at }), content });
+                }
+                Body::Append { previous: at, commit, entries }
+            }
+        }
+    }
+
+    fn offer_snapshot(&mut self, slot: usize) {
+        let (at, term) = (self.position(slot), self.position(slot).term);
+        let (membership, is_sound) = draw_decoded(&mut self.draws);
+        let Member { id, raft, .. } = &self.members[slot];
+        let has_position =
+            (2..=NUMBER_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
+        let is_valid = is_sound && has_position && membership.contains(*id) && term.value() <= NUMBER_MAX;
+        let can_join = is_valid && !membership.is_voter(*id);
+        let verdict = admit_first_snapshot(*id, term, at, &membership);
+        assert_eq!(verdict.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
+        let Some(leader) = raft.standing().leader else { return };
+        let is_valid = is_valid && leader != *id && term == raft.standing().term;
+        if raft.admit_snapshot(leader, term, at, &membership).is_ok() {
+            assert!(is_valid && at.index > raft.indexes().commit, "snapshot at {at:?} is admitted: {raft:?}");
+        } else {
+            assert!(!is_valid || at.index <= raft.indexes().last, "snapshot at {at:?} is rejected: {raft:?}");
+        }
+    }
+
+    /// Changes one value in a copy of a disk. A member must start from the copy exactly if it is still consistent.
+    fn damage_state(&mut self, slot: usize) {
+        let Member { id, now, .. } = self.members[slot];
+        let mut disk = self.members[slot].disk.clone();
+        let mut is_sound = true;
+        match self.draw(5) {
+            0 => (disk.snapshot.membership, is_sound) = draw_decoded(&mut self.draws),
+            1 => disk.hard_state.commit = self.position(slot).index,
+            2 => disk.hard_state.term = self.position(slot).term,
+            _ => {
+                let place = self.draw(disk.entries.len() + 1);
+                let at = disk.entries.get_mut(place).map_or(&mut disk.snapshot.at, |entry| &mut entry.at);
+                *at = self.position_near(*at);
+            }
+        }
+        let fits = |end: Position| disk.hard_state.commit <= end.index && end.term <= disk.hard_state.term;
+        let has_log = disk.snapshot.at.index.value() <= NUMBER_MAX
+            && end_of(disk.snapshot.at, &disk.entries).is_some_and(fits);
+        let is_valid = is_sound && has_log && disk.snapshot.membership.has_known(id);
+        assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
+        if is_valid {
+            Member::start(id, 1, disk, now, &self.settings).raft.assert_invariants();
+        } else {
+            self.marks.add(Mark::RejectedState, 1);
+        }
+    }
+}
+
+/// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
+fn is_impossible(message: &Message, receiver: &Member) -> bool {
+    let is_partial = |at: &Position| (at.index.value() == 0) != (at.term.value() == 0);
+    let last = receiver.raft.indexes().last;
+    let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last;
+    match &message.body {
+        Body::Append { previous, entries, .. } => {
+            let end = end_of(*previous, entries);
+            is_partial(previous)
+                || entries.iter().any(|entry| is_partial(&entry.at))
+                || end.is_none_or(|end| end.term > message.term || end.index.value() > NUMBER_MAX)
+        }
+        Body::AppendAccepted { index, commit } => was_never_sent(index.max(commit)),
+        Body::AppendRejected { index, hint, .. } => {
+            !(LogIndex::new(1)..=*index).contains(&hint.index) || hint.term > message.term
+        }
+        Body::Vote(ballot) | Body::PreVote(ballot) => is_partial(&ballot.last) || is_partial(&ballot.commit),
+        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_partial(&verdict.commit),
+        Body::Heartbeat { commit, context } => *commit > last || context.len() == 1,
+        Body::HeartbeatResponse { commit, .. } => was_never_sent(commit),
+        Body::TimeoutNow => message.term != receiver.raft.standing().term,
+    }
+}
+
+/// Returns the last position of a log, unless it has a gap or a decreasing term.
+fn end_of(start: Position, entries: &[Entry]) -> Option<Position> {
+    entries.iter().try_fold(start, |last, entry| {
+        let follows = entry.at.index.value().checked_sub(1) == Some(last.index.value());
+        (follows && last.term <= entry.at.term).then_some(entry.at)
+    })
+}

@@ -1,0 +1,79 @@
+//! One member of the group: its Raft machine, its disk, and the work that waits for either.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rivven_cluster::id::{BootId, LogIndex, NodeId, RequestId};
+use rivven_cluster::raft::{Entry, Message, Persist, Raft, ReadyNumber, Recovered, Role};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::time::Instant;
+
+use super::settings::Settings;
+
+pub(super) struct Member {
+    pub(super) id: NodeId,
+    pub(super) boot: u64,
+    pub(super) raft: Raft,
+    pub(super) now: Instant,
+    pub(super) disk: Recovered,
+    pub(super) writes: VecDeque<Persist>,
+    /// Messages that wait for a write.
+    pub(super) held: VecDeque<(ReadyNumber, Message)>,
+    /// Last entry that the state machine of this process has applied.
+    pub(super) applied: LogIndex,
+    /// Committed entries that wait for the state machine.
+    pub(super) unapplied: VecDeque<Entry>,
+    /// Whether the state machine is stalled.
+    pub(super) is_stalled: bool,
+    /// Requests without a reply.
+    pub(super) requests: BTreeSet<RequestId>,
+    /// Read rounds without a reply, each with the last entry that any member had applied at its start.
+    pub(super) reads: BTreeMap<u64, LogIndex>,
+    /// Followers that wait for a snapshot.
+    pub(super) transfers: BTreeSet<NodeId>,
+}
+
+impl Member {
+    pub(super) fn start(id: NodeId, boot: u64, disk: Recovered, now: Instant, settings: &Settings) -> Member {
+        let seed = Seed::new(id.value() << 32 | boot);
+        let raft =
+            Raft::start(id, BootId::new(boot), &settings.timing, settings.flow, seed, disk.clone(), now);
+        Member {
+            id,
+            boot,
+            raft: raft.expect("a member can start from a consistent state"),
+            now,
+            applied: disk.snapshot.at.index,
+            disk,
+            writes: VecDeque::new(),
+            held: VecDeque::new(),
+            unapplied: VecDeque::new(),
+            is_stalled: false,
+            requests: BTreeSet::new(),
+            reads: BTreeMap::new(),
+            transfers: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.raft.standing().role == Role::Leader
+    }
+
+    pub(super) fn has_stored(&self, entry: &Entry) -> bool {
+        entry.at.index <= self.disk.snapshot.at.index || self.disk.entries.contains(entry)
+    }
+
+    /// Completes the oldest write, and returns its number.
+    pub(super) fn write(&mut self) -> Option<ReadyNumber> {
+        let persist = self.writes.pop_front()?;
+        if let Some(snapshot) = persist.snapshot {
+            self.disk.snapshot = snapshot;
+            self.disk.entries = Vec::new();
+        }
+        if let Some(first) = persist.entries.first() {
+            self.disk.entries.retain(|entry| entry.at.index < first.at.index);
+        }
+        self.disk.entries.extend(persist.entries);
+        self.disk.hard_state = persist.hard_state.unwrap_or(self.disk.hard_state);
+        Some(persist.number)
+    }
+}

@@ -1,0 +1,129 @@
+//! Draws memberships and changes, and checks them against a model that has one status for each node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{NodeId, Term};
+use rivven_cluster::raft::{BIRTH, Change, MEMBERS_MAX, Membership, Step};
+use rivven_cluster::rng::Stream;
+use serde_json::json;
+
+use crate::kit::runtime::choice::pick;
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Status {
+    Voter,
+    Learner,
+    Suspended(Term),
+    Removed,
+}
+
+type Model = BTreeMap<NodeId, Status>;
+
+pub(super) fn node(id: u64) -> NodeId {
+    NodeId::new(id).expect("nodes count from 1")
+}
+
+/// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
+pub(super) fn draw_founders(draws: &mut Stream) -> Membership {
+    let voters = draws.between(1, 6);
+    let membership = Membership::of_voters((1..=voters).map(node));
+    let steps: Vec<Step> = (voters + 1..=draws.between(voters, 6)).map(node).map(Step::AddLearner).collect();
+    if steps.is_empty() {
+        return membership;
+    }
+    membership.after(&Change::Steps(steps), BIRTH.term).expect("new IDs")
+}
+
+/// Draws a valid or invalid change of the nodes up to the ID `last`.
+pub(super) fn draw_change(draws: &mut Stream, last: u64) -> Change {
+    let kinds = [
+        Step::AddLearner,
+        Step::AddLearner,
+        Step::Promote,
+        Step::Promote,
+        Step::Demote,
+        Step::Remove,
+        Step::Suspend,
+    ];
+    match draws.below(16) {
+        0 | 1 => Change::Leave,
+        2 => Change::Steps((1..=draws.between(16, 18)).map(|id| Step::Demote(node(id))).collect()),
+        _ => {
+            let count = *pick(draws, &[0, 1, 1, 1, 2, 2, 2, 3]);
+            Change::Steps((0..count).map(|_| pick(draws, &kinds)(node(draws.between(1, last + 1)))).collect())
+        }
+    }
+}
+
+/// Draws a membership as a disk or a peer may present it, and returns whether it is consistent.
+pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
+    let others = *pick(draws, &[0, 1, 1, 2, 63, 65]);
+    let [voter, outgoing, learner, demoted, removed, suspended] = [(); 6].map(|()| draws.chance(1, 3));
+    let list = |has_first: bool| Vec::from_iter(has_first.then_some(1));
+    let encoded = json!({
+        "voters": Vec::from_iter((2..2 + others).chain(list(voter))),
+        "outgoing": list(outgoing),
+        "learners": list(learner),
+        "learners_next": list(demoted),
+        "removed": list(removed),
+        "suspended": if suspended { json!({ "1": 1 }) } else { json!({}) },
+    });
+    let statuses = [voter, learner, demoted, removed || suspended].into_iter().filter(|has| *has).count();
+    let fits_old_voters = if outgoing { !learner } else { !demoted };
+    let is_sound = statuses <= 1 && fits_old_voters && (voter || others > 0) && others < MEMBERS_MAX;
+    (serde_json::from_value(encoded).expect("the fields of a membership"), is_sound)
+}
+
+/// Applies drawn changes to a small or a full membership, and compares the results and the quorums with the model.
+pub(super) fn check_changes(draws: &mut Stream) {
+    let size = *pick(draws, &[1, 2, 3, 4, 64]);
+    let mut model: Model = (1..=size).map(|id| (node(id), Status::Voter)).collect();
+    let mut membership = Membership::of_voters(model.keys().copied());
+    let mut outgoing = None;
+    for round in 8..48 {
+        let (change, term) = (draw_change(draws, 2 * size), Term::new(round / 8));
+        let expected = match &change {
+            Change::Leave => outgoing.is_some().then(|| model.clone()),
+            Change::Steps(steps) => after(&model, steps, term).filter(|_| outgoing.is_none()),
+        };
+        let result = membership.after(&change, term);
+        assert_eq!(result.is_ok(), expected.is_some(), "{change:?} of {membership:?} gives {result:?}");
+        let (Ok(next), Some(expected)) = (result, expected) else { continue };
+        outgoing =
+            matches!(&change, Change::Steps(steps) if steps.len() > 1).then(|| having(&model, Status::Voter));
+        membership = next;
+        model = expected;
+        let voters = having(&model, Status::Voter);
+        assert_eq!(*membership.voters(), voters, "voters after {change:?}");
+        assert_eq!(*membership.removed(), having(&model, Status::Removed), "removed after {change:?}");
+        let nodes = model.keys().copied().filter(|_| draws.chance(1, 2)).collect();
+        let is_quorum =
+            outgoing.iter().chain([&voters]).all(|part| (part & &nodes).len() > (part - &nodes).len());
+        assert_eq!(membership.is_quorum(&nodes), is_quorum, "{nodes:?} as a quorum of {membership:?}");
+    }
+}
+
+/// Returns the model after the steps, unless they are invalid.
+fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
+    let mut next = model.clone();
+    for step in steps {
+        let status = match (step, model.get(&step.node())) {
+            (Step::AddLearner(_), None) | (Step::Demote(_), Some(Status::Voter)) => Status::Learner,
+            (Step::AddLearner(_), Some(Status::Suspended(since))) if *since < term => Status::Learner,
+            (Step::Promote(_), Some(Status::Learner)) => Status::Voter,
+            (Step::Remove(_), Some(status)) if *status != Status::Removed => Status::Removed,
+            (Step::Suspend(_), Some(Status::Voter | Status::Learner)) => Status::Suspended(term),
+            _ => return None,
+        };
+        next.insert(step.node(), status);
+    }
+    let named: BTreeSet<NodeId> = steps.iter().map(|step| step.node()).collect();
+    let voters = having(&next, Status::Voter);
+    let members = &(&voters | &having(&next, Status::Learner)) | &having(model, Status::Voter);
+    let has_shape = named.len() == steps.len() && (1..=16).contains(&steps.len());
+    (has_shape && !voters.is_empty() && members.len() <= MEMBERS_MAX).then_some(next)
+}
+
+fn having(model: &Model, status: Status) -> BTreeSet<NodeId> {
+    model.iter().filter(|(_, held)| **held == status).map(|(id, _)| *id).collect()
+}

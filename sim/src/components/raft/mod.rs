@@ -1,0 +1,83 @@
+//! Simulates a group of up to five Raft machines with drawn settings, without the nodes around them.
+//!
+//! Messages are delayed, duplicated and lost, and processes crash. Any member receives any input in any role:
+//! proposals, reads, membership changes, leadership transfers, snapshots and invalid messages.
+//!
+//! Each term has at most one leader, all members apply the same entries, an applied entry is durable on a quorum, a
+//! read sees all applied entries, and each request has one reply. Invalid settings, messages, snapshots and durable
+//! states are rejected, and valid ones are not. After the faults end, the group commits again.
+
+mod group;
+mod invalid;
+mod marks;
+mod member;
+mod memberships;
+mod requests;
+mod settings;
+
+use rivven_cluster::raft::Membership;
+use rivven_cluster::rng::Seed;
+
+use self::group::Group;
+use self::marks::Mark;
+use self::memberships::node;
+use self::settings::Settings;
+use super::{Component, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// Number of steps of a seed, and maximum number of steps that a tape decides.
+const STEPS: usize = 2000;
+
+/// The world of one Raft group.
+pub struct Consensus;
+
+impl Component for Consensus {
+    fn command(&self) -> String {
+        "raft".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        caught(|| play(seed, narrates))
+            .unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
+    }
+}
+
+fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut draws = Seed::new(seed).stream("raft", 0);
+    memberships::check_changes(&mut draws);
+    let settings = Settings::draw(&mut draws);
+    let _knobs = settings::draw_knobs(&mut draws).enter();
+    let membership = memberships::draw_founders(&mut draws);
+    let mut group = Group::new(draws, &membership, &settings);
+    group.narrates = narrates;
+    for _ in 0..STEPS {
+        match group.draw(16) {
+            0 | 1 => group.request(),
+            2 => group.offer_invalid_input(),
+            3 => group.fault_or_progress(),
+            _ if group.unrest == 3 => group.fault_or_progress(),
+            _ => group.progress(),
+        }
+    }
+    if !group.has_lied {
+        group.heal();
+    }
+    Outcome { trace: 0, marks: group.marks.including(Mark::ALL), violation: None }
+}
+
+/// Runs three voters with draws from the bytes of a fuzzer, and returns the number of committed entries.
+///
+/// Timers fire, messages are delayed, duplicated or lost, writes complete, processes crash, and clients propose
+/// commands. For a quarter of the tapes, some messages are also forged.
+///
+/// # Panics
+///
+/// Panics if an invariant is violated.
+pub fn play_tape(tape: &[u8]) -> usize {
+    let draws = Seed::new(0).stream("raft", 0).behind(tape);
+    let mut group = Group::new(draws, &Membership::of_voters((1..=3).map(node)), &Settings::default());
+    for _ in 0..(tape.len() / 2).min(STEPS) {
+        group.fault_or_progress();
+    }
+    group.committed.len()
+}

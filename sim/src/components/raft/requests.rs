@@ -1,0 +1,163 @@
+//! What the caller of a Raft machine may ask of it at any time, and the recovery after the faults.
+
+use bytes::Bytes;
+use rivven_cluster::machine::Machine;
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::raft::{Change, Input, Refusal, Snapshot};
+
+use super::group::{Group, slot_of};
+use super::marks::Mark;
+use super::member::Member;
+use super::memberships::{draw_change, node};
+
+/// Maximum number of rounds without faults until every member has applied a new entry.
+const HEALING_ROUNDS_MAX: usize = 300;
+
+impl Group {
+    /// Passes a drawn input to a member. Its outputs may wait until it has received further inputs.
+    pub(super) fn request(&mut self) {
+        let size = self.members.len();
+        let any = self.draw(size);
+        let slot = self
+            .members
+            .iter()
+            .position(Member::is_leader)
+            .filter(|_| self.draws.chance(1, 2))
+            .unwrap_or(any);
+        let peer = node(self.draws.between(1, to_u64(size) + 2));
+        match self.draw(40) {
+            // A joint membership is brief, so its leader would otherwise hardly ever change.
+            0..=19 if self.members[slot].raft.membership().is_joint() && self.draws.chance(1, 2) => {
+                self.step_down(slot)
+            }
+            0..=7 => {
+                let proposals = (0..self.draw(4)).map(|_| self.proposal(slot)).collect();
+                self.handle(slot, Input::Propose(proposals));
+            }
+            8..=12 => {
+                self.requests += 1;
+                let applied = self.last_applied();
+                self.members[slot].reads.insert(self.requests, applied);
+                self.handle(slot, Input::ReadIndex(self.requests));
+            }
+            13..=20 => {
+                let id = Some(self.proposal(slot).id);
+                let change = self.draw_likely_change(slot);
+                self.handle(slot, Input::Change { id, change });
+            }
+            21 => self.handle(slot, Input::Note(Bytes::from_static(b"note"))),
+            22 => self.handle(slot, Input::HandOver(peer)),
+            23 => self.step_down(slot),
+            24 => self.handle(slot, Input::Unreachable(peer)),
+            25..=27 => self.members[slot].is_stalled = self.draws.chance(1, 4),
+            28..=30 => self.isolated = self.draws.chance(1, 3).then_some(any),
+            31..=34 => self.compact(slot),
+            _ => self.transfer_snapshot(slot),
+        }
+        if self.draws.chance(1, 8) {
+            self.restore_image(slot);
+        }
+        if self.draws.chance(3, 4) {
+            self.settle(slot);
+        }
+    }
+
+    /// Makes a member step down. Its election timeout may end before its pending writes.
+    fn step_down(&mut self, slot: usize) {
+        self.handle(slot, Input::StepDown);
+        if self.draws.chance(1, 2) {
+            self.time_out(slot);
+        }
+    }
+
+    /// Draws a change, preferably one that is valid and leaves the group at its size.
+    fn draw_likely_change(&mut self, slot: usize) -> Change {
+        loop {
+            let change = draw_change(&mut self.draws, to_u64(self.members.len()));
+            let is_valid = self.members[slot].raft.check_change(&change).is_ok();
+            if (is_valid && change.leavers().next().is_none()) || self.draws.chance(1, 8) {
+                return change;
+            }
+        }
+    }
+
+    /// Saves a snapshot of the applied entries, and removes them from the log.
+    fn compact(&mut self, slot: usize) {
+        self.settle(slot);
+        let member = &mut self.members[slot];
+        if member.writes.iter().any(|write| write.snapshot.is_some()) {
+            return;
+        }
+        let (at, membership) = (member.raft.applied_position(), member.raft.membership().clone());
+        member.disk.snapshot = Snapshot { at, membership: membership.clone(), state: Bytes::new() };
+        member.disk.entries.retain(|entry| entry.at.index > at.index);
+        let retained = self.draws.below(3);
+        self.handle(slot, Input::Compact { at, membership, retained });
+    }
+
+    /// Ends the transfer of a snapshot that a member has requested.
+    fn transfer_snapshot(&mut self, slot: usize) {
+        let sender = &mut self.members[slot];
+        let Some(to) = sender.transfers.pop_first() else { return };
+        let (from, term, snapshot) = (sender.id, sender.raft.standing().term, sender.disk.snapshot.clone());
+        self.settle(slot_of(to));
+        let receiver = &mut self.members[slot_of(to)];
+        let verdict = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
+        if verdict.is_ok() {
+            receiver.applied = snapshot.at.index;
+            receiver.unapplied.clear();
+            self.handle(slot_of(to), Input::Install { from, term, snapshot });
+            self.restore_image(slot_of(to));
+            self.settle(slot_of(to));
+            self.marks.add(Mark::Installed, 1);
+        }
+        let arrived = matches!(verdict, Ok(()) | Err(Refusal::SnapshotBehind));
+        self.handle(slot, Input::SnapshotSent { to, arrived });
+    }
+
+    /// Replaces a machine by the one that its image restores, if it has an image.
+    fn restore_image(&mut self, slot: usize) {
+        let member = &mut self.members[slot];
+        let Some(image) = member.raft.image() else { return };
+        if self.has_lied || !member.unapplied.is_empty() {
+            return;
+        }
+        if self.narrates {
+            println!("{} node {} continues from its image", member.now, member.id);
+        }
+        member.raft = image.clone().restore(&self.settings.timing, self.settings.flow);
+        assert!(member.raft.image() == Some(image), "a restored machine has another image");
+        self.marks.add(Mark::Restored, 1);
+    }
+
+    /// Ends the faults, and waits until every member has applied a new entry.
+    pub(super) fn heal(&mut self) {
+        self.isolated = None;
+        let now = self.members.iter().map(|member| member.now).max().expect("a group has members");
+        for member in &mut self.members {
+            member.is_stalled = false;
+            member.now = now;
+            member.raft.handle_timeout(now);
+        }
+        let before = self.last_applied();
+        for round in 0..HEALING_ROUNDS_MAX {
+            let slot = round % self.members.len();
+            self.propose(slot);
+            if !self.members[slot].transfers.is_empty() {
+                self.compact(slot);
+            }
+            while !self.members[slot].transfers.is_empty() {
+                self.transfer_snapshot(slot);
+            }
+            for _ in 0..50 {
+                self.progress();
+            }
+            if self.membership().members().all(|id| self.members[slot_of(id)].applied > before) {
+                self.marks.add(Mark::Healed, 1);
+                return;
+            }
+        }
+        let machines: Vec<_> = self.members.iter().map(|member| &member.raft).collect();
+        panic!("no progress after entry {before} in {:?}: {machines:?}", self.membership());
+    }
+}

@@ -1,0 +1,63 @@
+//! Draws the settings of a group, and checks their validation against the documented limits.
+
+use core::num::NonZeroU16;
+use core::time::Duration;
+
+use rivven_cluster::knobs::{Knob, Knobs};
+use rivven_cluster::raft::{Flow, Timing};
+use rivven_cluster::rng::Stream;
+
+use crate::kit::runtime::choice::pick;
+
+/// The settings that all members share.
+#[derive(Clone, Default)]
+pub(super) struct Settings {
+    pub(super) timing: Timing,
+    pub(super) flow: Flow,
+}
+
+impl Settings {
+    pub(super) fn draw(draws: &mut Stream) -> Settings {
+        Settings { timing: draw_timing(draws), flow: draw_flow(draws) }
+    }
+}
+
+fn draw_timing(draws: &mut Stream) -> Timing {
+    loop {
+        let heartbeat = *pick(draws, &[0, 9, 10, 11, 50]);
+        let shortest: u64 = *pick(draws, &[20, 22, 100, 500]);
+        let longest = shortest + *pick(draws, &[0, 100, 500, 3_600_000]);
+        let timing = Timing {
+            heartbeat_interval: Duration::from_millis(heartbeat),
+            election_timeout: Duration::from_millis(shortest)..Duration::from_millis(longest),
+        };
+        let is_valid =
+            (10..=shortest / 2).contains(&heartbeat) && (shortest + 10..=3_600_000).contains(&longest);
+        assert_eq!(timing.validate().is_ok(), is_valid, "validation of {timing:?}");
+        if is_valid {
+            return timing;
+        }
+    }
+}
+
+fn draw_flow(draws: &mut Stream) -> Flow {
+    loop {
+        let flow = Flow {
+            append_bytes_max: *pick(draws, &[0, 1, 64, 1 << 19, u64::MAX]),
+            appends_in_flight_max: *pick(draws, &[0, 1, 4, 128, usize::MAX]),
+            uncommitted_bytes_max: *pick(draws, &[0, 64, 1 << 25, u64::MAX]),
+        };
+        let is_valid =
+            flow.append_bytes_max <= flow.uncommitted_bytes_max && flow.appends_in_flight_max <= 1 << 20;
+        assert_eq!(flow.validate().is_ok(), is_valid, "validation of {flow:?}");
+        if is_valid {
+            return flow;
+        }
+    }
+}
+
+/// Draws the limits on the work of one step.
+pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
+    let lower = |knob| Some((knob, NonZeroU16::new(*pick(draws, &[0, 0, 1, 4]))?));
+    [Knob::AppliedPerStep, Knob::SentPerStep].into_iter().filter_map(lower).collect()
+}
