@@ -12,7 +12,8 @@
 //! dead, during or after the split. In a quarter of these seeds, the split lasts until each half considers the other
 //! dead. The halves must then merge again, and the merge must not get any member declared dead.
 //!
-//! Five seeds in sixteen also play one of the situations in [`fleet`].
+//! Five seeds in sixteen also play one of the situations in [`fleet`]. Four others also run one member with drawn
+//! settings among peers that send invalid messages and floods.
 
 use core::time::Duration;
 
@@ -20,9 +21,9 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
-use super::fleet;
 use super::theory::is_whole;
 use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
+use super::{fleet, solo};
 use crate::components::Component;
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
@@ -66,6 +67,10 @@ pub fn play(seed: u64) -> Outcome {
             2 => fleet::vanish(seed, &mut second),
             3 => fleet::cut_off(seed, &mut second),
             5 => fleet::update_metadata(seed, &mut second),
+            6 | 7 | 10 | 11 => {
+                second = solo::play(seed);
+                None
+            }
             _ => None,
         })
     });

@@ -1,0 +1,221 @@
+//! Runs one member with a drawn configuration among peers that say anything.
+//!
+//! The peers use IPv4 and IPv6, and send arbitrary claims, invalid datagrams and floods. The member must drop exactly the
+//! invalid datagrams, respond once to each request, stay within its limits, and report events that agree with its
+//! table. When the peers fall silent, it must declare them dead and then forget them.
+
+mod config;
+mod driver;
+mod peers;
+
+use core::time::Duration;
+
+use rivven_cluster::rng::Seed;
+use rivven_cluster::swim::{
+    Answer, CallId, Card, Input, Kind, Lifecycle, METADATA_MAX, Question, State, WallSeconds,
+};
+
+use self::driver::Driver;
+use self::peers::{KINDS, STATES, WALL, first_record};
+use super::world::id_of;
+use crate::kit::runtime::choice::{below, pick};
+
+/// Maximum number of steps of a seed.
+const STEPS_MAX: u64 = 1200;
+/// Size of the table above which a run ends early, because its steps are expensive.
+const LARGE: usize = 2000;
+
+/// Runs one seed, and returns a hash of its result. Panics if a rule is violated.
+pub(super) fn play(seed: u64) -> u64 {
+    let mut driver = Driver::start(Seed::new(seed));
+    let has_floods = driver.peers.draws.chance(1, 2);
+    for step in 0..STEPS_MAX {
+        if has_floods && step % 128 == 64 && !driver.is_silent() {
+            driver.flood();
+        }
+        if driver.swim.size() > LARGE {
+            break;
+        }
+        driver.step();
+        if step % 64 == 0 || !has_floods {
+            driver.check();
+        }
+    }
+    if !has_floods {
+        driver.outlive_peers();
+    }
+    driver.check();
+    driver.swim.membership_hash() ^ driver.swim.stats().sent_bytes
+}
+
+impl Driver {
+    fn step(&mut self) {
+        let id = self.peers.any();
+        match self.peers.draws.below(64) {
+            0..=19 => self.time_out(Duration::ZERO),
+            20 => self.time_out(self.config.timing.period * 10),
+            21..=28 => self.respond(),
+            29..=34 => self.request(),
+            35 | 36 => _ = self.handle(Input::Met { id, address: first_record(id).address }),
+            37 => self.change_record(),
+            38 => {
+                let behind = *pick(&mut self.peers.draws, &[0, 0, 0, 0, 100_000]);
+                self.handle(Input::WallClock(WallSeconds(WALL - behind)));
+            }
+            39 if self.peers.draws.chance(1, 40) => _ = self.handle(Input::Leave),
+            _ => self.datagram(),
+        }
+    }
+
+    /// Delivers a datagram with drawn claims, which is sometimes damaged.
+    fn datagram(&mut self) {
+        let peers = &mut self.peers;
+        let from = if peers.draws.chance(1, 16) { peers.any() } else { peers.other() };
+        let mut claims = Vec::new();
+        for _ in 0..peers.draws.below(4) {
+            let id = peers.any();
+            claims.push((*pick(&mut peers.draws, &STATES), peers.record(&self.swim, id)));
+        }
+        let (source, kind) = (peers.record(&self.swim, from), *pick(&mut peers.draws, &KINDS));
+        let mut bytes = peers.datagram(&source, kind, &claims);
+        let damage = peers.draws.below(40);
+        match damage {
+            0 => bytes.truncate(*pick(&mut peers.draws, &[0, 1, 2, 49, 51])),
+            1 => _ = bytes.pop(),
+            2 => bytes.resize(65_001, 0xff),
+            // The magic, the cluster, the kind or the source.
+            3 => bytes[*pick(&mut peers.draws, &[0, 4, 8, 10])] ^= 0x80,
+            // The major version.
+            4 => bytes[2] += 1,
+            _ => {}
+        }
+        let is_valid = damage > 4 || (damage == 4 && kind == Kind::VersionMismatch);
+        let is_due = is_valid && from != self.config.id && !self.is_silent();
+        let (before, hash) = (self.swim.stats().clone(), self.swim.membership_hash());
+        self.receive(from, bytes);
+        let is_accepted = self.swim.stats().received != before.received;
+        let is_flood = self.swim.stats().flooding > before.flooding;
+        assert_eq!(is_accepted, is_due && !is_flood, "acceptance of {kind:?} with damage {damage}");
+        assert!(is_accepted || self.swim.membership_hash() == hash, "a dropped datagram changes the table");
+    }
+
+    fn request(&mut self) {
+        let (from, question) = (self.peers.any(), self.peers.question(&self.swim));
+        let is_forged = from == self.config.id && question != Question::Ping;
+        let is_inert = is_forged || matches!(&question, Question::Join(card) if card.record.id != from);
+        let (flooding, hash) = (self.swim.stats().flooding, self.swim.membership_hash());
+        let Some(answer) = self.handle(Input::Asked { call: CallId(0), from, question }) else { return };
+        let is_flood = self.swim.stats().flooding > flooding;
+        assert_eq!(answer == Answer::Refused, is_forged || is_flood, "{from} gets {answer:?}");
+        assert!(!is_inert || self.swim.membership_hash() == hash, "a forged request changes the table");
+    }
+
+    /// Responds to the latest open request, sometimes as the wrong member.
+    fn respond(&mut self) {
+        let Some(call) = self.calls.pop() else { return };
+        let from = call.to.id.filter(|_| self.peers.draws.chance(7, 8)).unwrap_or_else(|| self.peers.other());
+        let answer = self.peers.answer(&self.swim, &call.question);
+        self.handle(Input::Answered { call: call.id, from, answer });
+    }
+
+    /// Changes the address or the metadata. The epoch must advance exactly if the change is possible.
+    fn change_record(&mut self) {
+        let before = *self.swim.record();
+        let is_staying = !self.is_silent() && self.swim.lifecycle() != Lifecycle::Leaving;
+        let is_change = if self.peers.draws.chance(1, 2) {
+            let address = first_record(self.peers.any()).address;
+            self.swim.relocate(self.now, address);
+            address != before.address
+        } else {
+            let length = *pick(&mut self.peers.draws, &[0, 64, 65, METADATA_MAX + 1]);
+            self.handle(Input::Describe(vec![3; length]));
+            length <= METADATA_MAX
+        };
+        assert_eq!(self.swim.record().epoch > before.epoch, is_staying && is_change, "change of {before:?}");
+    }
+
+    /// Sends more of one thing at once than the member has room for.
+    fn flood(&mut self) {
+        let source = first_record(self.peers.other());
+        self.check();
+        match self.peers.draws.below(40) {
+            0 | 1 => {
+                let (bytes, before) =
+                    (self.peers.datagram(&source, Kind::Gossip, &[]), self.swim.stats().flooding);
+                for _ in 0..4001 {
+                    self.receive(source.id, bytes.clone());
+                }
+                assert!(self.swim.stats().flooding > before, "a peer exceeds the rate limit");
+            }
+            2..=5 => {
+                for _ in 0..400 {
+                    let source = first_record(self.peers.other());
+                    let bytes = self.peers.datagram(&source, Kind::PingReq, &[]);
+                    self.receive(source.id, bytes);
+                }
+            }
+            6 => self.flood_claims(State::Dead, 4400),
+            7 => self.flood_table(),
+            8..=17 => {
+                let state = *pick(&mut self.peers.draws, &STATES);
+                let count = below(&mut self.peers.draws, 600);
+                self.flood_claims(state, count);
+            }
+            _ => {
+                let before = self.calls.len();
+                for id in (1000..1070).map(id_of) {
+                    self.handle(Input::Met { id, address: first_record(id).address });
+                }
+                assert!(self.calls.len() <= before + 64, "too many requests are open");
+                self.calls.truncate(before);
+            }
+        }
+        self.check();
+    }
+
+    /// Makes the same claim about many members, with more claims in each datagram than a member reads.
+    fn flood_claims(&mut self, state: State, count: usize) {
+        let claims: Vec<_> = (1..count).map(|slot| (state, first_record(id_of(slot)))).collect();
+        let source = first_record(self.peers.other());
+        for claims in claims.chunks(130) {
+            let (bytes, before) = (self.peers.datagram(&source, Kind::Gossip, claims), self.swim.size());
+            self.receive(source.id, bytes);
+            assert!(self.swim.size() <= before + 128, "too many claims of one datagram are applied");
+        }
+        let dead = self.swim.members().count() - self.swim.size();
+        assert!(dead <= 4096.max(4 * self.swim.size()), "the table holds {dead} dead members");
+    }
+
+    /// Pushes more records than one response may list, and compares the tables.
+    fn flood_table(&mut self) {
+        let from = self.peers.other();
+        let cards = (1..21_000).map(|slot| Card { record: first_record(id_of(slot)), metadata: Vec::new() });
+        let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
+        for question in [exchange, Question::Digest(vec![0; 256])] {
+            if let Some(Answer::Differences { known, .. }) =
+                self.handle(Input::Asked { call: CallId(0), from, question })
+            {
+                assert!(known.len() < 20_500, "a response lists {} members", known.len());
+            }
+        }
+        for _ in 0..8 {
+            self.respond();
+        }
+    }
+
+    /// Lets time pass without any input, until the member has forgotten all others.
+    fn outlive_peers(&mut self) {
+        let timing = self.config.timing;
+        if timing.retention == Duration::MAX || timing.suspicion_min == Some(Duration::MAX) {
+            return;
+        }
+        self.handle(Input::WallClock(WallSeconds(WALL)));
+        for _ in 0..20_000 {
+            if self.is_silent() || self.swim.members().count() == 1 {
+                return;
+            }
+            self.time_out(Duration::ZERO);
+        }
+        panic!("at {}, the table still holds {:?}", self.now, self.swim.members().nth(1));
+    }
+}
