@@ -45,9 +45,7 @@ impl Context {
 
     /// Notes that a member has asked for a piece of the state.
     pub(in crate::node) fn note_fetch(&mut self, node: NodeId) {
-        if let Some(until) = self.report_counts_until(node) {
-            self.reports.fetching.insert(node, until);
-        }
+        self.reports.fetching.insert(node, self.report_expiry());
     }
 
     pub(in crate::node) fn note_fitness(&mut self, node: NodeId, fitness: Fitness) {
@@ -65,6 +63,10 @@ impl Context {
 
     fn report_counts_until(&self, node: NodeId) -> Option<Instant> {
         let is_member = self.membership().is_some_and(|members| members.contains(node));
-        is_member.then(|| self.now + self.election_timeout() * VALID_FACTOR)
+        is_member.then(|| self.report_expiry())
+    }
+
+    fn report_expiry(&self) -> Instant {
+        self.now + self.election_timeout() * VALID_FACTOR
     }
 }

@@ -47,11 +47,10 @@ impl ForcedRecovery {
     /// Replaces the entries before the recovery's own by the snapshot of [`Durable::load_into`].
     pub(crate) fn with_import(mut self, imported: &Snapshot) -> ForcedRecovery {
         self.batch.entries.retain(|entry| entry.at.index > imported.at.index);
-        if let (Some(snapshot), Some(hard_state)) = (&mut self.batch.snapshot, &mut self.batch.hard_state) {
-            snapshot.at = imported.at;
-            snapshot.state = imported.state.clone();
-            hard_state.commit = imported.at.index;
-        }
+        let snapshot = self.batch.snapshot.as_mut().expect("a new plan has a snapshot");
+        snapshot.at = imported.at;
+        snapshot.state = imported.state.clone();
+        self.batch.hard_state.as_mut().expect("a new plan has a hard state").commit = imported.at.index;
         self
     }
 }

@@ -208,7 +208,7 @@ impl ForcedRecovery {
     /// Records that the node has copies of all partitions, whichever replicas the metadata names.
     #[cfg(feature = "driver-core")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
-        let Some(mark) = self.batch.entries.pop() else { return self };
+        let mark = self.batch.entries.pop().expect("a new plan ends with its marks");
         let note = marks::of(marks::COPIES, copies);
         let at = Position { index: mark.at.index.next(), ..mark.at };
         self.batch.entries.extend([Entry::of_command(mark.at, note), Entry { at, ..mark }]);
