@@ -138,6 +138,7 @@ impl StateTransfer {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
             checkpoint: self.checkpoint,
+            has_written: cx.gate.is_open(),
             checks: checks.then(|| cx.last_index()),
             piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
         }
@@ -202,8 +203,10 @@ impl StateTransfer {
         false
     }
 
+    /// Sends the request of the transfer, if that is due.
     fn send_request(&mut self, cx: &mut Context) {
-        let Some(transfer) = self.transfer.as_mut() else { return };
+        let is_due = |transfer: &&mut Transfer| transfer.sends_at.is_some_and(|at| at <= cx.now);
+        let Some(transfer) = self.transfer.as_mut().filter(is_due) else { return };
         let leader = cx.leader().filter(|leader| *leader != cx.config.id);
         if transfer.source.is_none() || (transfer.tries >= TRIES_MAX && leader.is_some()) {
             transfer.source = leader;
@@ -326,9 +329,7 @@ impl Part for StateTransfer {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.transfer.as_ref().and_then(|transfer| transfer.sends_at).is_some_and(|at| at <= cx.now) {
-            self.send_request(cx);
-        }
+        self.send_request(cx);
         if self.next_round(cx).is_some_and(|due| due <= cx.now) {
             let maintenance = self.begin_round(cx);
             run(cx, JobResult::DatabaseMaintained(None), move |database| {

@@ -145,6 +145,8 @@ pub(super) struct Engine {
     unsynced: usize,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
     pub(super) checkpoint: LogIndex,
+    /// Whether this process began with a forced recovery, whose snapshot becomes durable only with the node's first write.
+    pub(super) has_recovered: bool,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
     pub(super) is_identified: bool,
     pub(super) fetch: Fetch,
@@ -190,6 +192,7 @@ impl Engine {
             // The last process may have left its commits in the page cache.
             unsynced: 1,
             checkpoint: LogIndex::default(),
+            has_recovered: false,
             is_identified: false,
             fetch: Fetch::default(),
             has_resumed: false,

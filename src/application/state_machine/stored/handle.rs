@@ -34,6 +34,8 @@ pub(crate) struct Maintenance {
     pub(crate) feature_level: u16,
     /// Index of its durable snapshot.
     pub(crate) checkpoint: LogIndex,
+    /// Whether the first write of its process is durable.
+    pub(crate) has_written: bool,
     /// If it does not know that the database has its state, the last index of its log.
     pub(crate) checks: Option<LogIndex>,
     /// A message from the source of a transfer.
@@ -166,7 +168,10 @@ impl DatabaseHandle {
     pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
         self.with(|engine| {
             let mut round = Round::default();
-            engine.checkpoint = maintenance.checkpoint;
+            // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
+            if maintenance.has_written || !engine.has_recovered {
+                engine.checkpoint = maintenance.checkpoint;
+            }
             engine.advance_clock(maintenance.now);
             engine.tidy()?;
             if let Some(last) = maintenance.checks {

@@ -57,6 +57,7 @@ impl DatabaseHandle {
         // The database has the calls of this recovery already if an earlier start was interrupted.
         let gap = self.gap_of_survivor(resumes_at)?;
         self.with(|engine| {
+            engine.has_recovered = true;
             let head = engine.stamp.head.index;
             if engine.is_fallback() {
                 engine.on_mismatch =

@@ -126,3 +126,63 @@ fn wrapper_that_hides_it_cannot_restore_a_snapshot() {
     let restored = Stored::open(table).unwrap().restore(&after(1..=1, &[]).snapshot());
     assert_eq!(restored, Err(RestoreError(NOT_FORWARDED.to_owned())));
 }
+
+/// Returns a state machine with one journal record for each index from 2 to 5, and its snapshot after the first.
+fn with_records() -> (Stored, Bytes) {
+    let mut stored = after(1..=1, &[b"first"]);
+    let snapshot = stored.snapshot();
+    for index in 3..=5 {
+        stored.handle.sync().unwrap();
+        drop(stored.apply(LogIndex::new(index), b"later"));
+    }
+    stored.handle.sync().unwrap();
+    (stored, snapshot)
+}
+
+#[test]
+fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
+    let (stored, snapshot) = with_records();
+    let (mut stored, checkpoint) = (stored.journal_bytes(0), LogIndex::new(100));
+    stored.restore(&snapshot).unwrap();
+    assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), checkpoint), Ok(None));
+    for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
+        stored.handle.maintain(Maintenance { checkpoint, has_written, ..Maintenance::default() }).unwrap();
+        assert_eq!(stored.handle.gap_of_survivor(checkpoint), Ok(gap));
+    }
+}
+
+#[test]
+fn replay_of_another_command_fails_unless_an_anchor_vouches_for_the_rows() {
+    for is_anchored in [false, true] {
+        let (mut stored, snapshot) = with_records();
+        stored.handle.lock().is_trusted = is_anchored;
+        stored.restore(&snapshot).unwrap();
+        assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), LogIndex::new(100)), Ok(None));
+        assert_eq!(stored.try_apply(&Context::new(LogIndex::new(3), 1), b"other").is_ok(), is_anchored);
+        assert_eq!(stored.last_index(), LogIndex::new(5));
+    }
+}
+
+#[test]
+fn backup_fails_at_a_corrupt_record_only_if_that_may_follow_the_snapshot() {
+    let (stored, _) = with_records();
+    stored.handle.with(|engine| engine.write(vec![(3, Some(b"corrupt".to_vec()))], true)).unwrap();
+    assert!(stored.handle.archive_after(LogIndex::new(3)).is_err());
+    assert!(stored.handle.archive_after(LogIndex::new(5)).is_ok());
+}
+
+#[test]
+fn source_that_is_unchecked_or_behind_offers_nothing() {
+    let (mut unchecked, _) = with_records();
+    let (mut receiver, snapshot) = (after(1..=1, &[]), unchecked.snapshot());
+    unchecked.restore(&snapshot).unwrap();
+    receiver.restore(&snapshot).unwrap();
+    let (to, checks) = (NodeId::new(1).unwrap(), Some(LogIndex::new(100)));
+    let maintain =
+        |piece| receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap();
+    for source in [unchecked, after(1..=1, &[b"first"])] {
+        let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
+        let piece = source.handle.serve(service, &maintain(None).request).unwrap();
+        assert_eq!(maintain(Some((to, piece))).report.stored, None);
+    }
+}
