@@ -232,6 +232,8 @@ impl Engine {
         let anchor: Option<Anchor> = view.journal(ANCHOR)?.and_then(|(_, record)| unseal(&record));
         let last = journal::record_after(&**view, self.stamp.head.calls.saturating_sub(1))?;
         let last = last.and_then(|record| Some(record.calls.last()?.version));
+        // A corrupt record may have raised the rows beyond the version in the anchor.
+        let anchor = anchor.filter(|_| last.is_some() || self.stamp.base == self.stamp.head.calls);
         self.version = last.or(anchor.as_ref().map(|anchor| anchor.version));
         self.anchored = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
         Ok(())

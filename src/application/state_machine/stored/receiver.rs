@@ -86,10 +86,6 @@ impl Engine {
             self.fetch.wants_copy = true;
             return Ok(false);
         }
-        if !self.is_trusted {
-            // The source has found this revision in its journal.
-            self.write_anchor()?;
-        }
         for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
             self.append(call)?;
             if self.space.needs_sync() {
@@ -100,6 +96,10 @@ impl Engine {
             }
         }
         self.commit(false)?;
+        // The source has found this revision in its journal. An anchor must not record a guessed version.
+        if !self.is_trusted && self.version.is_some() {
+            self.write_anchor()?;
+        }
         Ok(self.stamp.head != after)
     }
 
@@ -179,6 +179,8 @@ impl Engine {
         } else if self.stamp.head != piece.of || !has_reached {
             return Ok(false);
         }
+        // The anchor, which has the version after a restart, may be corrupt.
+        self.version.get_or_insert(version);
         let phase = if piece.is_last { Phase::Whole } else { Phase::Copying { after: piece.end(), source } };
         self.add_rows(&piece.rows, phase)?;
         Ok(true)

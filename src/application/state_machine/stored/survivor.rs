@@ -48,23 +48,21 @@ impl DatabaseHandle {
         })
     }
 
-    /// Prepares for the calls of a forced recovery, whose log ends at `last` and continues at `resumes_at`.
+    /// Prepares for the calls of a forced recovery, whose log ends at `last`, before its marks, and continues at `resumes_at`.
     pub(crate) fn begin_recovery(
         &self,
         last: LogIndex,
         resumes_at: LogIndex,
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
-        let gap = self.gap_of_survivor(resumes_at)?;
+        let is_repeated = self.lock().stamp.head.index == resumes_at;
+        let gap = self.gap_of_survivor(if is_repeated { resumes_at } else { last })?;
         self.with(|engine| {
             engine.has_recovered = true;
-            let head = engine.stamp.head.index;
             if engine.is_fallback() {
                 engine.on_mismatch =
                     engine.gap(resumes_at)?.map_or(OnMismatch::Skip, |_| OnMismatch::Skipping);
             }
-            let is_ahead = head >= last && head != resumes_at && !engine.is_fallback();
-            let gap = gap.or(is_ahead.then_some(StateGap::Ahead));
             engine.is_usable = gap.is_none();
             Ok(gap)
         })

@@ -186,3 +186,39 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
         assert_eq!(maintain(Some((to, piece))).report.stored, None);
     }
 }
+
+#[test]
+fn forced_recovery_and_verification_agree_on_the_end_of_the_log() {
+    for (last, gap) in [(4, Some(StateGap::Ahead)), (5, None)] {
+        let (mut stored, snapshot) = with_records();
+        stored.restore(&snapshot).unwrap();
+        assert_eq!(stored.handle.gap_of_survivor(LogIndex::new(last)), Ok(gap));
+        assert_eq!(stored.handle.begin_recovery(LogIndex::new(last), LogIndex::new(100)), Ok(gap));
+    }
+}
+
+#[test]
+fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
+    let (mut stored, snapshot) = with_records();
+    stored.handle.lock().is_trusted = true;
+    stored.restore(&snapshot).unwrap();
+    stored.handle.with(|engine| engine.write(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
+    stored.handle.with(Engine::load).unwrap();
+    assert_eq!(stored.handle.gap_of_survivor(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
+}
+
+#[test]
+fn rows_are_anchored_only_if_their_version_is_known() {
+    for version in [None, Some(1)] {
+        let ((source, snapshot), (mut receiver, _)) = (with_records(), with_records());
+        receiver.restore(&snapshot).unwrap();
+        receiver.handle.lock().version = version;
+        let (to, checks) = (NodeId::new(1).unwrap(), Some(LogIndex::new(2)));
+        let maintain = |piece| {
+            receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap()
+        };
+        let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
+        maintain(Some((to, source.handle.serve(service, &maintain(None).request).unwrap())));
+        assert_eq!(receiver.handle.lock().is_anchored(), version.is_some());
+    }
+}
