@@ -1,0 +1,219 @@
+//! The disk of a database: atomic commits and named files, which share their capacity and their power supply.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use rivven_cluster::driver::{FileBytes, Folder};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use serde::{Deserialize, Serialize};
+
+use super::rows::Rows;
+
+/// The file in which a copy arrives.
+pub(super) const SPOOL: &str = "state.copy";
+
+/// The contents of a database.
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
+pub(super) struct Tables {
+    pub(super) rows: Rows,
+    pub(super) journal: BTreeMap<u64, Bytes>,
+    /// Unused bytes in its file.
+    pub(super) padding: usize,
+}
+
+impl Tables {
+    fn bytes(&self) -> usize {
+        self.padding + self.rows.0.values().chain(self.journal.values()).map(Bytes::len).sum::<usize>()
+    }
+}
+
+/// A file that only grows.
+#[derive(Clone, Default)]
+pub(super) struct File {
+    pub(super) bytes: Vec<u8>,
+    synced: usize,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) committed: Arc<Tables>,
+    synced: Arc<Tables>,
+    pub(super) files: BTreeMap<String, File>,
+    pub(super) capacity: Option<usize>,
+    /// Number of changes until the process ends.
+    pub(super) changes_left: Option<u64>,
+    /// The same number, but it counts only once a copy is read back.
+    pub(super) changes_in_install: Option<u64>,
+    pub(super) has_read_spool: bool,
+    /// Whether an operation has failed, so that the node may halt.
+    pub(super) has_failed: bool,
+    pub(super) is_unreadable: bool,
+    /// Whether the next write to a file is corrupted.
+    pub(super) corrupts: bool,
+    /// Whether the database stays as it is when it should install a file.
+    pub(super) ignores_files: bool,
+    /// Runs in the middle of the next read of a view, in place of other threads.
+    pub(super) during_read: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl State {
+    pub(super) fn used(&self) -> usize {
+        self.committed.bytes() + self.files.values().map(|file| file.bytes.len()).sum::<usize>()
+    }
+
+    fn free(&self) -> usize {
+        self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used()))
+    }
+
+    pub(super) fn replace(&mut self, tables: Tables) {
+        self.committed = Arc::new(tables);
+        self.synced = Arc::clone(&self.committed);
+    }
+
+    pub(super) fn commit(&mut self, tables: Tables, sync: bool) -> io::Result<()> {
+        self.admit(tables.bytes().saturating_sub(self.committed.bytes()))?;
+        self.committed = Arc::new(tables);
+        if sync {
+            self.admit(0)?;
+            self.synced = Arc::clone(&self.committed);
+        }
+        Ok(())
+    }
+
+    /// Counts a change, unless the process has ended or its growth does not fit.
+    pub(super) fn admit(&mut self, growth: usize) -> io::Result<()> {
+        if self.changes_left == Some(0) || growth > self.free() {
+            self.has_failed = true;
+            return Err(io::Error::other("the disk is full, or has lost power"));
+        }
+        self.changes_left = self.changes_left.map(|left| left - 1);
+        Ok(())
+    }
+
+    pub(super) fn file(&mut self, name: &str) -> io::Result<&mut File> {
+        Ok(self.files.get_mut(name).ok_or(io::ErrorKind::NotFound)?)
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Disk(Arc<Mutex<State>>);
+
+impl Disk {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+
+    pub(super) fn tables(&self) -> Tables {
+        Tables::clone(&self.state().committed)
+    }
+
+    /// Returns a separate disk with what the next process would find.
+    pub(super) fn after_crash(&self, loses_power: bool) -> Disk {
+        let state = self.state();
+        let mut files = state.files.clone();
+        if loses_power {
+            for file in files.values_mut() {
+                file.bytes.truncate(file.synced);
+            }
+        }
+        Disk(Arc::new(Mutex::new(State {
+            committed: Arc::clone(if loses_power { &state.synced } else { &state.committed }),
+            synced: Arc::clone(&state.synced),
+            files,
+            capacity: state.capacity,
+            ..State::default()
+        })))
+    }
+
+    fn change(&self, growth: usize) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.state();
+        state.admit(growth)?;
+        Ok(state)
+    }
+}
+
+impl Folder for Disk {
+    type File = OpenFile;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.state().files.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<OpenFile> {
+        Ok(OpenFile { disk: self.clone(), name: name.to_owned() })
+    }
+
+    fn create(&self, name: &str) -> io::Result<OpenFile> {
+        self.change(0)?.files.insert(name.to_owned(), File::default());
+        self.open(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.change(0)?;
+        let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        state.files.insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.change(0)?.files.remove(name);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Some(to_u64(self.state().free()))
+    }
+
+    fn place(&self) -> String {
+        "database".to_owned()
+    }
+
+    fn share(&self) -> Disk {
+        self.clone()
+    }
+}
+
+pub(super) struct OpenFile {
+    disk: Disk,
+    name: String,
+}
+
+impl FileBytes for OpenFile {
+    fn length(&self) -> io::Result<u64> {
+        Ok(to_u64(self.disk.state().file(&self.name)?.bytes.len()))
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let mut state = self.disk.state();
+        if self.name == SPOOL {
+            state.has_read_spool = true;
+            state.changes_left = state.changes_left.or(state.changes_in_install);
+        }
+        buffer.copy_from_slice(&state.file(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
+        Ok(())
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        assert!(self.name != SPOOL || bytes.len() <= self.disk.state().free(), "a copy fills the disk");
+        let mut state = self.disk.change(bytes.len())?;
+        let corrupts = core::mem::take(&mut state.corrupts);
+        let file = &mut state.file(&self.name)?.bytes;
+        file.resize(to_usize(offset), 0);
+        file.extend_from_slice(bytes);
+        file[to_usize(offset)] ^= u8::from(corrupts);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let mut state = self.disk.change(0)?;
+        let file = state.file(&self.name)?;
+        file.synced = file.bytes.len();
+        Ok(())
+    }
+}

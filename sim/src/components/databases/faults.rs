@@ -1,0 +1,228 @@
+//! Draws the load and the faults. Most of them hit a node that is fetching its state.
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMachine as _};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::cluster::Cluster;
+use super::disk::{Disk, SPOOL, Tables};
+use super::host::{Host, RESERVE_BYTES, ids};
+use super::operator;
+use super::rows::command;
+use super::table::History;
+use crate::kit::runtime::choice::{below, pick};
+
+/// Number of the journal record that has the progress of a database.
+const STAMP: u64 = 0;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Write,
+    Query,
+    Isolate,
+    Repair,
+    Crash,
+    CrashInInstall,
+    LimitSpace,
+    DisturbTransfers,
+    FailReads,
+    DamageSpool,
+    DamageDatabase,
+    Upgrade,
+    Rehearse,
+}
+
+const WEIGHTS: [(Step, usize); 13] = [
+    (Step::Write, 4),
+    (Step::Query, 3),
+    (Step::Isolate, 2),
+    (Step::Repair, 3),
+    (Step::Crash, 2),
+    (Step::CrashInInstall, 2),
+    (Step::LimitSpace, 4),
+    (Step::DisturbTransfers, 2),
+    (Step::FailReads, 1),
+    (Step::DamageSpool, 2),
+    (Step::DamageDatabase, 1),
+    (Step::Upgrade, 2),
+    (Step::Rehearse, 2),
+];
+
+/// Takes one step, restarts the nodes that have crashed, and lets some time pass.
+pub(super) fn step(cluster: &mut Cluster) {
+    let fetching =
+        cluster.processes.iter().find(|(_, process)| process.node.lacks_state()).map(|(id, _)| *id);
+    let id = fetching
+        .or(cluster.reader)
+        .filter(|_| cluster.random.chance(3, 4))
+        .unwrap_or(*pick(&mut cluster.random, &ids()));
+    let steps =
+        Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
+    let is_calm = fetching.is_none() && cluster.random.chance(1, 3);
+    let step = if is_calm { Step::Isolate } else { *pick(&mut cluster.random, &steps) };
+    cluster.narrate(format_args!("{step:?} at node {id}"));
+    take(cluster, id, step);
+    for id in ids() {
+        cluster.start(id);
+    }
+    let millis = cluster.random.below(2000);
+    cluster.pass(millis);
+    for id in ids() {
+        if !cluster.processes.contains_key(&id) && cluster.random.chance(1, 2) {
+            rehearse(cluster, id);
+        }
+    }
+}
+
+fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
+    let random = &mut cluster.random;
+    let host = cluster.hosts.get_mut(&id).expect("one of the three");
+    match step {
+        Step::Write => {
+            let (count, bytes_max) = (random.between(1, 30), *pick(random, &[10, 600, 2000]));
+            cluster.write(count, bytes_max);
+        }
+        Step::Query => {
+            for _ in 0..*pick(random, &[1, 1, 2, 4, 4, 40]) {
+                cluster.query(id);
+            }
+        }
+        Step::Isolate => {
+            host.is_isolated = true;
+            for _ in 0..2 {
+                cluster.write(16, 1500);
+                cluster.pass(1200);
+            }
+            cluster.host(id).is_isolated = false;
+        }
+        Step::Repair => {
+            for host in cluster.hosts.values() {
+                let mut disk = host.disk.state();
+                disk.capacity = None;
+                disk.is_unreadable = false;
+            }
+        }
+        Step::Crash => {
+            let changes_max = *pick(random, &[10, 60]);
+            host.disk.state().changes_left = Some(random.below(changes_max));
+        }
+        Step::CrashInInstall => host.disk.state().changes_in_install = Some(random.below(6)),
+        Step::LimitSpace => {
+            let free_max = *pick(random, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
+            let mut disk = host.disk.state();
+            // Another user of the disk takes the space of the ballast, too.
+            disk.files.remove("state.reserve");
+            disk.capacity = Some(disk.used() + below(random, free_max));
+            host.may_lack_state = true;
+        }
+        Step::DisturbTransfers => cluster.fault_percent = *pick(random, &[0, 10, 30]),
+        Step::FailReads => host.disk.state().is_unreadable = true,
+        Step::DamageSpool => {
+            let mut disk = host.disk.state();
+            // Only rows are checked again while they are installed.
+            match disk.files.get_mut(SPOOL).filter(|_| host.method == CopyMethod::Rows) {
+                Some(file) => {
+                    let intact = below(random, file.bytes.len() + 1);
+                    file.bytes[intact..].fill(*pick(random, &[0, 0xff]));
+                    host.may_lack_state = true;
+                }
+                None => disk.corrupts = true,
+            }
+        }
+        Step::DamageDatabase => damage_first_node(cluster),
+        Step::Upgrade => {
+            for id in ids() {
+                cluster.crash(id);
+                cluster.host(id).release += 1;
+            }
+        }
+        Step::Rehearse => rehearse(cluster, id),
+    }
+}
+
+fn damage_first_node(cluster: &mut Cluster) {
+    // The other two remain a quorum.
+    let victim = ids()[0];
+
+    cluster.crash(victim);
+    damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale, &mut cluster.random);
+    // The copy of a file carries a corrupt journal along.
+    for host in cluster.hosts.values_mut() {
+        host.may_lack_state |= host.method == CopyMethod::File;
+    }
+    rehearse(cluster, victim);
+}
+
+fn rehearse(cluster: &mut Cluster, id: NodeId) {
+    cluster.narrate(format_args!("an operator works on a copy of node {id}"));
+    let Cluster { hosts, random, marks, stale, .. } = cluster;
+    let host = hosts.get_mut(&id).expect("one of the three").fork(random);
+    if random.chance(1, 2) {
+        *stale = host.disk.after_crash(true);
+    }
+    operator::rehearse(host, random, marks);
+}
+
+/// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
+fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
+    let mut tables = host.disk.tables();
+    let mut refusal = None;
+    match random.below(8) {
+        0 => {
+            tables.journal.clear();
+            refusal = (!tables.rows.0.is_empty()).then_some(DatabaseError::NotEmpty);
+        }
+        1 => {
+            tables.journal.insert(STAMP, [&[9][..], &xxh3_64(&[9]).to_le_bytes()].concat().into());
+            refusal = Some(DatabaseError::Format(9));
+        }
+        2 => tables = foreign(host, random),
+        3 | 4 => {
+            if let Some(record) = tables.journal.values_mut().nth_back(below(random, 4)) {
+                *record = Bytes::from_static(b"a corrupt record");
+            }
+        }
+        _ => {
+            tables = stale.tables();
+            if random.chance(1, 2) {
+                host.disk = stale.after_crash(true);
+            }
+        }
+    }
+    host.may_lack_state = true;
+    host.disk.state().capacity = None;
+    host.disk.state().replace(tables.clone());
+    assert_eq!(host.open().err(), refusal);
+    if refusal.is_some() {
+        assert!(host.disk.tables() == tables, "a refused database was changed");
+        host.disk.state().replace(Tables::default());
+    }
+}
+
+/// Builds the database of another cluster. Once it has restored a snapshot, it must refuse all changes until a node checks it.
+fn foreign(host: &Host, random: &mut Stream) -> Tables {
+    let mut other = host.clone();
+    other.disk = Disk::default();
+    other.history = History::default();
+    let mut stored = other.open().expect("it is new");
+    assert!(stored.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
+    let snapshot = stored.stored().expect("it is on disk").snapshot();
+    let usable = random.between(1, 60);
+    for index in 1..usable + 3 {
+        if index == usable {
+            stored.restore(&snapshot).expect("it is its own");
+        }
+        let (context, command) = (Context::new(LogIndex::new(index), 1), command(random, 100));
+        assert_eq!(stored.waits_for(&command), None);
+        let is_applied = if index > 1 && random.chance(1, 8) {
+            stored.tamper(&context, &command)
+        } else {
+            stored.try_apply(&context, &command).is_ok()
+        };
+        assert_eq!(is_applied, index < usable, "only a checked database applies commands");
+    }
+    drop(stored);
+    other.disk.tables()
+}

@@ -1,0 +1,144 @@
+//! The settings and the disks of a node, which outlive its processes.
+
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::{Owner, Storage as _};
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Config, Durable, Limits, MemoryStorage, Node, StartError, WriteBatch};
+use rivven_cluster::primitives::{lock, to_u64};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{CopyMethod, DatabaseError, Stored};
+use rivven_cluster::time::Instant;
+
+use super::disk::Disk;
+use super::rows::{InMemory, Rows};
+use super::table::{History, Table};
+use crate::kit::runtime::choice::pick;
+
+pub(super) const RESERVE_BYTES: usize = 16_000;
+
+pub(super) fn ids() -> [NodeId; 3] {
+    [1, 2, 3].map(|number| NodeId::new(number).expect("it is not zero"))
+}
+
+pub(super) fn address(id: NodeId) -> PeerName {
+    format!("node{id}:9093").parse().expect("a host and a port")
+}
+
+#[derive(Clone)]
+pub(super) struct Host {
+    pub(super) id: NodeId,
+    pub(super) log: MemoryStorage,
+    pub(super) disk: Disk,
+    pub(super) history: History,
+    pub(super) release: u16,
+    pub(super) method: CopyMethod,
+    pub(super) has_directory: bool,
+    /// Whether a fault has given it a reason to have no whole state.
+    pub(super) may_lack_state: bool,
+    pub(super) is_isolated: bool,
+    padding: usize,
+    journal_bytes: u64,
+    transfer_rate: u64,
+    limits: Limits,
+}
+
+impl Host {
+    /// Draws the hosts of a cluster.
+    pub(super) fn draw_all(random: &mut Stream) -> [Host; 3] {
+        let history = History::default();
+        let files_in_four = *pick(random, &[0, 0, 0, 2, 4, 4]);
+        let padding = if random.chance(1, 16) { 1_100_000 } else { *pick(random, &[0, 70_000, 140_000]) };
+        let limits = Limits {
+            retained_entries: 0,
+            snapshot_entries: random.between(8, 40),
+            snapshot_part_bytes: *pick(random, &[100, 300, 300, 2000]),
+            ..Limits::default()
+        };
+        ids().map(|id| {
+            let copies_file = random.chance(files_in_four, 4);
+            let has_directory = copies_file || random.chance(7, 8);
+            Host {
+                id,
+                log: MemoryStorage::default(),
+                disk: Disk::default(),
+                history: Arc::clone(&history),
+                release: 1,
+                method: if copies_file { CopyMethod::File } else { CopyMethod::Rows },
+                has_directory,
+                may_lack_state: !has_directory,
+                is_isolated: false,
+                padding: if copies_file { padding } else { 0 },
+                journal_bytes: *pick(random, &[0, 5000, 100_000]),
+                transfer_rate: *pick(random, &[100_000, 1_000_000]),
+                limits,
+            }
+        })
+    }
+
+    /// Returns a copy after a crash, which affects no other host. It has enough space.
+    pub(super) fn fork(&mut self, random: &mut Stream) -> Host {
+        let mut history = lock(&self.history).clone();
+        history.split_off(&self.durable().hard_state.commit.next());
+        let disk = self.disk.after_crash(random.chance(1, 2));
+        disk.state().capacity = None;
+        Host { disk, history: Arc::new(Mutex::new(history)), ..self.clone() }
+    }
+
+    pub(super) fn durable(&mut self) -> Durable {
+        self.log.recover().expect("memory does not fail")
+    }
+
+    pub(super) fn write(&mut self, batch: &WriteBatch) {
+        self.log.write(batch).expect("memory does not fail");
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        Owner { cluster: "databases".parse().expect("a valid name"), node: self.id }
+    }
+
+    pub(super) fn config(&self) -> Config {
+        let peers = ids().into_iter().filter(|peer| *peer != self.id).map(address).collect();
+        let mut config = Config { limits: self.limits, ..Config::new(self.id, address(self.id), peers) };
+        config.timing.heartbeat_interval = Duration::from_millis(150);
+        config
+    }
+
+    pub(super) fn in_memory(&self) -> InMemory {
+        InMemory { rows: Rows::default(), release: self.release }
+    }
+
+    pub(super) fn open(&self) -> Result<Stored, DatabaseError> {
+        let table = Table {
+            disk: self.disk.clone(),
+            transaction: self.disk.tables(),
+            history: Arc::clone(&self.history),
+            release: self.release,
+            method: self.method,
+            padding: self.padding,
+            views: Arc::default(),
+        };
+        let stored = Stored::open_with_import(table, self.in_memory(), |table, previous, version| {
+            assert_eq!(
+                table.transaction.rows.summary().version.max(1),
+                version,
+                "an import lacks its schema"
+            );
+            table.transaction.rows.0.extend(previous.rows.0.clone());
+            Ok(())
+        })?
+        .journal_bytes(self.journal_bytes)
+        .transfer_rate(self.transfer_rate)
+        .reserve_bytes(to_u64(RESERVE_BYTES))
+        .query_timeout(Duration::from_secs(2));
+        Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
+    }
+
+    pub(super) fn start(&mut self, random: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
+        let mut node =
+            Node::start(self.config(), Seed::new(random.draw()), self.durable(), self.open()?, now)?;
+        node.offload();
+        Ok(node)
+    }
+}

@@ -1,0 +1,229 @@
+//! Verifies, recovers, backs up and restores a stopped node, and moves a state from memory into its database.
+//!
+//! A node that passes the verification must be able to continue alone, and any other must refuse. A forced recovery leads to
+//! the same rows however often it is interrupted, and so does the restore of a backup.
+
+use core::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::mpsc;
+
+use rivven_cluster::driver::Owner;
+use rivven_cluster::driver::backup::{Backup, BackupError, OnGap, back_up_with, verify_database};
+use rivven_cluster::id::RequestId;
+use rivven_cluster::kv::{KeyValue, WithMap};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Caller, Config, Event, Input, MemoryStorage, Node, Output, Request, StartError};
+use rivven_cluster::primitives::lock;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::session::Proposal;
+use rivven_cluster::state_machine::{CopyMethod, DatabaseError, QueryContext, StateGap, StateMachine};
+use rivven_cluster::time::{Instant, WallSeconds};
+use rivven_cluster::wire::codec;
+
+use super::disk::{Disk, Tables};
+use super::host::Host;
+use super::marks::Mark;
+use super::rows::{Summary, command};
+use super::table::History;
+use crate::components::Counts;
+use crate::kit::runtime::choice::{below, pick};
+
+/// Works on a [fork](Host::fork) of a host.
+pub(super) fn rehearse(mut host: Host, random: &mut Stream, marks: &mut Counts) {
+    match random.below(16) {
+        0 | 1 => return import(host, random, marks),
+        2 => return reset(host, random),
+        _ => {}
+    }
+    // All forks begin with the same disk.
+    let tables = host.disk.tables();
+    host.disk.state().replace(tables);
+    let mut survivor = host.fork(random);
+    let durable = host.durable();
+    let wall = WallSeconds(*pick(random, &[0, 1_000_000]));
+    survivor.write(&durable.survive_at(host.id, wall).expect("it is a member").batch);
+    let mut interrupted = survivor.fork(random);
+    let recovered = recover(&mut survivor, random, marks);
+    if let Err(error) = verify_database(&durable, &mut host.open().expect("it has been open")) {
+        assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
+        let is_refused = matches!(recovered, Err(StartError::Database(DatabaseError::Gap(_))));
+        assert!(is_refused, "the verification says that {error}, but the recovery ends with {recovered:?}");
+        return marks.add(Mark::Refused, 1);
+    }
+    let expected = recovered.expect("a verified node can continue alone");
+    marks.add(Mark::Recovered, 1);
+
+    interrupted.disk.state().changes_left = Some(random.below(12));
+    if let Err(error) = interrupted.start(random, Instant::ORIGIN) {
+        assert!(interrupted.disk.state().has_failed, "a survivor does not start: {error}");
+    }
+    let repeated = recover(&mut interrupted.fork(random), random, marks);
+    assert_eq!(repeated, Ok(expected), "an interruption changes a recovery");
+
+    let mut stored = host.open().expect("it has been open");
+    let backup = back_up(&mut host, &mut stored);
+    let mut target = if random.chance(1, 2) { host.fork(random) } else { survivor.fork(random) };
+    target.history = host.history;
+    restore(&mut target, &backup, random);
+    assert_eq!(recover(&mut target, random, marks), Ok(expected), "a restore differs from a recovery");
+    marks.add(Mark::Restored, 1);
+    if random.chance(1, 4) {
+        lose_database(target, random);
+    }
+}
+
+/// Lets a survivor make its first write. As the only voter, it must then start with its database, and not without.
+fn lose_database(mut host: Host, random: &mut Stream) {
+    let mut node = host.start(random, Instant::ORIGIN).expect("it has started before");
+    while let Some(output) = node.poll() {
+        if let Output::Write(batch) = output {
+            host.write(&batch);
+        }
+    }
+    assert_eq!(host.fork(random).start(random, Instant::ORIGIN).err(), None);
+    host.disk = Disk::default();
+    assert_eq!(host.start(random, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
+}
+
+/// Completes a forced recovery without writing to the log, and checks the rows.
+fn recover(host: &mut Host, random: &mut Stream, marks: &mut Counts) -> Result<Summary, StartError> {
+    let commit = host.durable().hard_state.commit;
+    let committed = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
+    let mut node = host.start(random, Instant::ORIGIN)?;
+    let rows = host.disk.after_crash(true).tables().rows;
+    let summary = rows.summary();
+    assert!(rows.is_whole(), "a survivor continues with incomplete rows");
+    assert_eq!(summary.recoveries, 1, "the database learns of a recovery once");
+    let version = node.rules_in_force().map_or(1, |rules| rules.version);
+    assert_eq!(summary.version.max(1), version, "the rows of a survivor have another version than its log");
+    let mut outputs = core::iter::from_fn(|| node.poll());
+    if outputs.any(|output| matches!(output, Output::Event(Event::DatabaseAdopted { .. }))) {
+        marks.add(Mark::Adopted, 1);
+    } else {
+        assert!(Some(summary.index) >= committed, "a survivor loses commands without reporting it");
+    }
+    Ok(summary)
+}
+
+fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
+    let (owner, mut backup) = (host.owner(), Vec::new());
+    back_up_with(&mut host.log, Some(machine), &owner, OnGap::Fail, &mut backup).expect("it has its state");
+    backup
+}
+
+/// Restores a backup. The first attempt may meet a fault, and the operator then repeats it.
+fn restore(host: &mut Host, backup: &[u8], random: &mut Stream) {
+    let is_queried = random.chance(1, 4);
+    if is_queried {
+        host.disk = Disk::default();
+    }
+    let mut first = host.clone();
+    match random.below(7) {
+        0 => first.disk.state().changes_left = Some(random.below(10)),
+        1 => first.disk.state().capacity = Some(below(random, 3 * backup.len())),
+        2 => first.disk.state().corrupts = true,
+        3 => {
+            first.disk.state().replace(Tables::default());
+            first.disk.state().ignores_files = true;
+        }
+        4 => {
+            first.has_directory = false;
+            first.method = *pick(random, &[CopyMethod::Rows, CopyMethod::File]);
+        }
+        _ => {}
+    }
+    let restored =
+        if is_queried { restore_during_query(&first, backup) } else { try_restore(&first, backup) };
+    host.disk = host.disk.after_crash(true);
+    host.disk.state().capacity = None;
+    host.log = restored.or_else(|_| try_restore(host, backup)).expect("a restore without faults succeeds");
+}
+
+fn try_restore(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
+    restore_into(&mut host.open()?, &host.owner(), backup)
+}
+
+/// Restores a backup in the middle of a query. The database must be new.
+fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
+    let (mut stored, owner, copy) = (host.open()?, host.owner(), backup.to_vec());
+    let query = stored.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
+    let (sender, result) = mpsc::channel();
+    host.disk.state().during_read = Some(Box::new(move || {
+        sender.send(restore_into(&mut stored, &owner, &copy)).expect("the operator waits");
+    }));
+    assert_eq!(query.write(), codec::encode(&Some(0_u64)), "a restore changes an open view");
+    result.try_recv().expect("the query has read a page")
+}
+
+fn restore_into(
+    machine: &mut impl StateMachine,
+    owner: &Owner,
+    backup: &[u8],
+) -> Result<MemoryStorage, BackupError> {
+    let mut log = MemoryStorage::default();
+    Backup::open(backup, owner)?.at(WallSeconds(2_000_000)).for_machine(machine)?.restore(&mut log)?;
+    Ok(log)
+}
+
+/// Restores the backup of a cluster that has had only the key-value store, which must empty the database.
+fn reset(mut host: Host, random: &mut Stream) {
+    let mut previous = run_alone(&mut host, KeyValue::default(), random);
+    let backup = back_up(&mut host, &mut previous);
+    host.release += 1;
+    let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.release);
+    host.disk.state().changes_left = Some(random.below(8));
+    match restore_into(&mut machine, &host.owner(), &backup) {
+        Ok(_) => {
+            assert!(host.disk.after_crash(true).tables().rows.0.is_empty(), "a restore keeps later rows")
+        }
+        Err(error) => assert!(host.disk.state().has_failed, "a restore without faults fails: {error}"),
+    }
+}
+
+/// Restores the backup of a state in memory into the database of the host.
+fn import(mut host: Host, random: &mut Stream, marks: &mut Counts) {
+    let initial = host.in_memory();
+    let mut previous = run_alone(&mut host, initial, random);
+    let backup = back_up(&mut host, &mut previous);
+    if host.method == CopyMethod::File {
+        let before = host.disk.tables().rows;
+        let is_kept = try_restore(&host, &backup).is_err() && host.disk.tables().rows == before;
+        assert!(is_kept || host.may_lack_state, "an import replaces a file that has a state");
+        host.disk = Disk::default();
+    }
+    restore(&mut host, &backup, random);
+    previous.rows.update(|summary| summary.recoveries += 1);
+    assert_eq!(recover(&mut host, random, marks), Ok(previous.rows.summary()), "an import changes the state");
+    marks.add(Mark::Imported, 1);
+}
+
+/// Replaces the log by that of a new cluster of one node, and returns its last state.
+fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, random: &mut Stream) -> M {
+    host.log = MemoryStorage::default();
+    host.history = History::default();
+    assert_eq!(host.durable().survive(host.id), Err(StartError::NoMember));
+    let config = Config { peers: BTreeSet::new(), ..host.config() };
+    let mut now = Instant::ORIGIN;
+    let mut node =
+        Node::start(config, Seed::new(random.draw()), host.durable(), machine, now).expect("it is new");
+    for number in 1..random.between(20, 50) {
+        now = now + Duration::from_millis(200);
+        node.handle_timeout(now);
+        let request = Request::Propose(Proposal::Command(command(random, 100)));
+        let mut inputs =
+            VecDeque::from([Input::Request { id: RequestId::new(number), from: Caller::Operator, request }]);
+        while let Some(input) = inputs.pop_front() {
+            node.handle(now, input);
+            while let Some(output) = node.poll() {
+                if let Output::Write(batch) = output {
+                    host.write(&batch);
+                    inputs.push_back(Input::Written(batch.id));
+                } else if let Output::SaveSnapshot(_) = output {
+                    inputs.push_back(Input::SnapshotSaved);
+                }
+            }
+            inputs.extend(core::iter::from_fn(|| Some(node.poll_job()?.run())));
+        }
+    }
+    node.state_machine().clone()
+}

@@ -1,0 +1,133 @@
+//! Rows that prove their own history, and the state machine that keeps them in memory.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::KeyValue;
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{Context, RestoreError, Rules, StateMachine};
+use rivven_cluster::wire::codec;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Key of the row with the summary, and the end of all keys.
+const SUMMARY: u8 = 0;
+const KEYS: u8 = 60;
+/// A write to a key below this one sets the timer.
+const TIMED_KEYS: u8 = 4;
+
+/// Draws a command. It becomes the value of the row that its first byte selects.
+pub(super) fn command(random: &mut Stream, bytes_max: u64) -> Bytes {
+    let mut command = random.draw().to_le_bytes().to_vec();
+    command.resize(command.len() + to_usize(random.below(bytes_max)), 1);
+    command.into()
+}
+
+pub(super) fn rules(release: u16) -> Rules {
+    Rules::new("rows", 1..=release).formerly(KeyValue::NAME)
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(super) struct Summary {
+    /// Index of the last command or timer, and a hash chain over all of them.
+    pub(super) index: LogIndex,
+    pub(super) chain: u64,
+    /// The version to which the rows were last raised, or 0.
+    pub(super) version: u16,
+    pub(super) recoveries: u64,
+    pub(super) deadline: Option<Duration>,
+    /// Checksum of the other rows.
+    checksum: u64,
+}
+
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
+pub(super) struct Rows(pub(super) BTreeMap<u8, Bytes>);
+
+impl Rows {
+    pub(super) fn summary(&self) -> Summary {
+        self.0.get(&SUMMARY).map(|row| codec::decode(row).expect("the summary is intact")).unwrap_or_default()
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        let hashes = self.0.range(SUMMARY + 1..).map(|(key, value)| hash(*key, value));
+        hashes.fold(0, |all, one| all ^ one) == self.summary().checksum
+    }
+
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut Summary)) {
+        let mut summary = self.summary();
+        change(&mut summary);
+        self.0.insert(SUMMARY, codec::encode(&summary).into());
+    }
+
+    pub(super) fn write(&mut self, context: &Context, command: &[u8]) {
+        let key = (command[0] % KEYS).max(SUMMARY + 1);
+        let old = self.0.insert(key, Bytes::copy_from_slice(command));
+        self.update(|summary| {
+            summary.index = context.index;
+            summary.chain = xxh3_64_with_seed(command, summary.chain);
+            summary.checksum ^= hash(key, command) ^ old.map_or(0, |old| hash(key, &old));
+            if key < TIMED_KEYS {
+                summary.deadline = Some(context.time + Duration::from_millis(300));
+            }
+        });
+    }
+
+    pub(super) fn fire_timer(&mut self, context: &Context) {
+        self.write(context, &[TIMED_KEYS]);
+        self.update(|summary| summary.deadline = None);
+    }
+}
+
+fn hash(key: u8, value: &[u8]) -> u64 {
+    xxh3_64_with_seed(value, key.into())
+}
+
+/// The application before its state moved to a database.
+#[derive(Clone)]
+pub(super) struct InMemory {
+    pub(super) rows: Rows,
+    pub(super) release: u16,
+}
+
+impl StateMachine for InMemory {
+    fn rules(&self) -> Rules {
+        rules(self.release)
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        self.rows.write(context, command);
+        Bytes::new()
+    }
+
+    fn raised(&mut self, context: &Context) {
+        self.rows.update(|summary| summary.version = context.version);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.rows.summary().deadline
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.rows.fire_timer(context);
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        codec::encode(&self.rows).into()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.rows = codec::decode(snapshot).map_err(|error| RestoreError(error.to_string()))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,190 @@
+//! The rows as a [`Database`]. It panics at a call that breaks its contract, which halts the node.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_cluster::state_machine::{
+    Context, CopyMethod, Database, DatabaseResult, JournalChange, QueryContext, ReceivedFile, Rules, View,
+};
+use rivven_cluster::wire::codec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::disk::{Disk, Tables};
+use super::rows;
+
+/// The error of a read while the disk is unreadable.
+pub(super) const UNREADABLE: &str = "a page is unreadable";
+
+/// The hash chain after each change, as the first node has computed it.
+pub(super) type History = Arc<Mutex<BTreeMap<LogIndex, u64>>>;
+
+pub(super) struct Table {
+    pub(super) disk: Disk,
+    pub(super) transaction: Tables,
+    pub(super) history: History,
+    pub(super) release: u16,
+    pub(super) method: CopyMethod,
+    pub(super) padding: usize,
+    /// Each open view has a clone.
+    pub(super) views: Arc<()>,
+}
+
+impl Table {
+    /// Compares the last change with that of other nodes, and returns its answer.
+    fn record(&self) -> Bytes {
+        let summary = self.transaction.rows.summary();
+        let known = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
+        assert_eq!(summary.chain, known, "the histories differ at index {}", summary.index);
+        codec::encode(&Some(summary.chain)).into()
+    }
+}
+
+impl Database for Table {
+    fn rules(&self) -> Rules {
+        rows::rules(self.release)
+    }
+
+    fn copy_method(&self) -> CopyMethod {
+        self.method
+    }
+
+    fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
+        let before = self.transaction.rows.summary();
+        assert!(before.index < context.index, "a command is applied twice");
+        assert_eq!(before.version.max(1), context.version, "the rows have another version than a command");
+        self.transaction.rows.write(context, command);
+        self.transaction.padding = self.padding;
+        Ok(self.record())
+    }
+
+    fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
+        assert!(self.transaction.rows.summary().version < context.version, "the rows are raised twice");
+        self.transaction.rows.update(|summary| summary.version = context.version);
+        Ok(())
+    }
+
+    fn recovered(&mut self, _context: &Context) -> DatabaseResult<()> {
+        self.transaction.rows.update(|summary| summary.recoveries += 1);
+        Ok(())
+    }
+
+    fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
+        Ok(self.transaction.rows.summary().deadline)
+    }
+
+    fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
+        self.transaction.rows.fire_timer(context);
+        self.record();
+        Ok(())
+    }
+
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
+        let rows = &mut self.transaction.rows.0;
+        assert!(rows.keys().next_back() < key.first(), "rows arrive out of order");
+        rows.insert(key[0], Bytes::copy_from_slice(value));
+        Ok(())
+    }
+
+    fn clear(&mut self) -> DatabaseResult<()> {
+        self.transaction = Tables::default();
+        Ok(())
+    }
+
+    fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        assert_eq!(Arc::strong_count(&self.views), 1, "a file is installed while a view is open");
+        let mut disk = self.disk.state();
+        disk.admit(0)?;
+        if disk.ignores_files {
+            return Ok(());
+        }
+        let file = disk.files.remove(file.name()).ok_or("the file is missing")?;
+        self.transaction = Tables::default();
+        if let Some((content, checksum)) = file.bytes.split_last_chunk() {
+            assert_eq!(xxh3_64(content).to_le_bytes(), *checksum, "a damaged file is installed");
+            self.transaction = codec::decode_prefix(content)?.0;
+        }
+        disk.replace(self.transaction.clone());
+        Ok(())
+    }
+
+    fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
+        for (number, record) in journal {
+            match record {
+                Some(record) => self.transaction.journal.insert(*number, Bytes::copy_from_slice(record)),
+                None => self.transaction.journal.remove(number),
+            };
+        }
+        Ok(self.disk.state().commit(self.transaction.clone(), sync)?)
+    }
+
+    fn view(&self) -> DatabaseResult<Box<dyn View>> {
+        Ok(Box::new(TableView {
+            tables: Arc::clone(&self.disk.state().committed),
+            disk: self.disk.clone(),
+            file: OnceLock::new(),
+            _count: Arc::clone(&self.views),
+        }))
+    }
+}
+
+struct TableView {
+    tables: Arc<Tables>,
+    disk: Disk,
+    file: OnceLock<Vec<u8>>,
+    _count: Arc<()>,
+}
+
+impl TableView {
+    fn read_page(&self) -> DatabaseResult<()> {
+        let during_read = self.disk.state().during_read.take();
+        if let Some(others) = during_read {
+            others();
+        }
+        if self.disk.state().is_unreadable { Err(UNREADABLE.into()) } else { Ok(()) }
+    }
+
+    fn file(&self) -> &[u8] {
+        self.file.get_or_init(|| {
+            let mut file = [codec::encode(&*self.tables), vec![0; self.tables.padding]].concat();
+            file.extend(xxh3_64(&file).to_le_bytes());
+            file
+        })
+    }
+}
+
+impl View for TableView {
+    /// Returns the hash chain if the rows are whole.
+    fn query(&self, _context: &QueryContext, _query: &[u8]) -> DatabaseResult<Bytes> {
+        self.read_page()?;
+        let rows = &self.tables.rows;
+        Ok(codec::encode(&rows.is_whole().then_some(rows.summary().chain)).into())
+    }
+
+    fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
+        for (key, value) in self.tables.rows.0.range(after.map_or(0, |key| key[0] + 1)..) {
+            self.read_page()?;
+            if !visit(&[*key], value) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn file_length(&self) -> DatabaseResult<u64> {
+        Ok(to_u64(self.file().len()))
+    }
+
+    fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
+        self.read_page()?;
+        buffer.copy_from_slice(&self.file()[to_usize(offset)..][..buffer.len()]);
+        Ok(())
+    }
+
+    fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
+        Ok(self.tables.journal.range(from..).next().map(|(number, record)| (*number, record.to_vec())))
+    }
+}
