@@ -126,6 +126,11 @@ impl<V> History<V> {
         self.bytes
     }
 
+    /// Returns the number of retained changes.
+    pub(crate) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
     /// Returns the lowest index after which the history is complete.
     #[must_use]
     pub fn kept(&self) -> LogIndex {
@@ -141,8 +146,16 @@ impl<V> History<V> {
         if index < self.kept {
             return Err(Compacted { after: index, kept: self.kept });
         }
+        Ok(self.retained_after(index))
+    }
+
+    /// Returns those changes after `index` that have not been compacted, in order.
+    ///
+    /// Some may be at [`kept`](Self::kept) itself: one log entry can end several sessions and then apply a command, and the
+    /// history is trimmed after each of these steps.
+    pub(crate) fn retained_after(&self, index: LogIndex) -> impl Iterator<Item = &Change<V>> {
         let first = self.changes.partition_point(|(change, _)| change.at <= index);
-        Ok(self.changes.range(first..).map(|(change, _)| &**change))
+        self.changes.range(first..).map(|(change, _)| &**change)
     }
 
     /// Returns the keys that changed after `index`, or `None` if any of those changes have been compacted.

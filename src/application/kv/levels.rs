@@ -10,3 +10,6 @@ pub const SYSTEM_KEYS: u16 = 4;
 ///
 /// From this level on, a system key also stays attached to its session when it is overwritten.
 pub const INDEXES: u16 = 5;
+
+/// Lowest feature level at which a scan in a transaction undoes the retained changes of a partly compacted log entry.
+pub(super) const EXACT_SCANS: u16 = 6;

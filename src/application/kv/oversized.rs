@@ -27,11 +27,13 @@ impl Oversized {
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
-        if let Some(last) = history.last_above(bytes_max) {
-            self.0 = Some((history.clone(), last));
-        }
+        let copy = history.last_above(bytes_max).map(|last| (history.clone(), last));
+        let before = history.len();
         trim(history);
-        self.0.take_if(|(_, last)| *last != history.kept());
+        // Any dropped change leaves a gap behind an earlier copy, even a change of the same log entry.
+        if history.len() < before {
+            self.0 = copy;
+        }
     }
 
     /// Returns the changes after an index, if the copy has those that `history` lacks.
@@ -40,7 +42,7 @@ impl Oversized {
         history: &'a History<Entry>,
         index: LogIndex,
     ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
-        let (copy, last) = self.0.as_ref().filter(|(_, last)| index < *last)?;
-        Some(copy.after(index).ok()?.chain(history.after(*last).ok()?))
+        let (copy, _) = self.0.as_ref().filter(|(_, last)| index < *last)?;
+        Some(copy.after(index).ok()?.chain(history.retained_after(index)))
     }
 }

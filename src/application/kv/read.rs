@@ -12,7 +12,7 @@ use super::transaction::{
     Changes, Entry, Page, Query, Refusal, SCANNED_BYTES_MAX, SCANNED_MAX, Scan, encode_answer,
 };
 use super::{ENTRY_BYTES, KeyValue, SYSTEM_PREFIX};
-use crate::application::history::Change;
+use crate::application::history::{Change, Compacted};
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
@@ -129,8 +129,10 @@ impl KeyValue {
         // Compacted changes do not matter if they were all outside the range.
         let are_elsewhere = |last_changes: &LastChanges| last_changes.are_before(range, after);
         let is_complete = after >= history.kept() || self.last_changes.as_ref().is_some_and(are_elsewhere);
-        let after = if is_complete { after.max(history.kept()) } else { after };
-        Ok(history.after(after)?.filter(|change| self.has(range, &change.key)))
+        if !is_complete {
+            return Err(Compacted { after, kept: history.kept() }.into());
+        }
+        Ok(history.retained_after(after).filter(|change| self.has(range, &change.key)))
     }
 
     /// Returns the current entries of a range, in order.

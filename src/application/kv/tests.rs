@@ -279,6 +279,54 @@ fn transaction_larger_than_the_history_is_still_atomic() {
     assert_eq!(log.map.value(b"last").is_some(), done.is_ok(), "{:?}", done.err());
 }
 
+/// Returns a log whose entry 3 has ended two sessions. The history has dropped only the deletion of the key `large`.
+fn partly_compacted(level: u16) -> Log {
+    let mut log = Log { level, ..Log::default() };
+    let large = Transaction::new().then(Operation::hold("large", vec![0; 2 * MEBIBYTE]));
+    log.transact_in(Some(7), &large).unwrap();
+    log.transact_in(Some(8), &hold(&["lock"])).unwrap();
+    let context = log.next(None);
+    for session in [7, 8] {
+        log.map.session_ended(&context, LogIndex::new(session));
+    }
+    log
+}
+
+#[test]
+fn watch_sees_the_rest_of_a_partly_compacted_entry() {
+    let mut log = partly_compacted(SYSTEM_KEYS);
+    let watch = Query::Watch { range: Range::key("lock"), after: LogIndex::new(2) };
+    for _ in 0..2 {
+        assert_eq!(log.map.waits_for(&watch.encode()), None);
+        assert_eq!(log.ask::<Changes>(&watch).unwrap().changes.len(), 1);
+        // A restored map has no copy of the oversized change.
+        let snapshot = log.map.snapshot();
+        log.map.restore(&snapshot).unwrap();
+    }
+}
+
+#[test]
+fn watch_fails_once_the_rest_of_an_oversized_entry_is_compacted() {
+    let mut log = partly_compacted(SYSTEM_KEYS);
+    log.put("k", vec![0; MEBIBYTE - 1]);
+    let watch = Query::Watch { range: Range::key("lock"), after: LogIndex::new(2) };
+    let compacted = Compacted { after: LogIndex::new(2), kept: LogIndex::new(3) };
+    assert_eq!(log.ask::<Changes>(&watch), Err(compacted.into()));
+}
+
+#[test]
+fn scan_undoes_the_rest_of_a_partly_compacted_entry_unless_replicas_would_disagree() {
+    for (level, count) in [(INDEXES, 0), (levels::EXACT_SCANS, 1)] {
+        let mut log = partly_compacted(level);
+        let scan = Scan { at: Some(LogIndex::new(2)), ..Scan::of(Range::key("lock")) };
+        let mut page: Page = log.ask(&Query::Scan(scan.clone())).unwrap();
+        assert_eq!(page.entries.len(), 1);
+        page.entries.truncate(count);
+        let done = log.transact(&Transaction::new().then(Operation::Scan(scan))).unwrap();
+        assert_eq!(done.outcomes, [Outcome::Scanned(page)]);
+    }
+}
+
 #[test]
 fn pages_at_one_index_form_a_consistent_snapshot() {
     let mut log = Log::default();

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::command::{Answer, ReceivedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::levels::INDEXES;
+use super::levels::{EXACT_SCANS, INDEXES};
 use super::transaction::{
-    DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Refusal, SCANNED_BYTES_MAX, Scan, Test,
-    Transacted, Transaction,
+    DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
+    Test, Transacted, Transaction,
 };
 use super::{KeyValue, SYSTEM_PREFIX, Stored, Tracked, untracked};
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
@@ -80,10 +80,20 @@ impl KeyValue {
                     }
                     Outcome::Deleted(count)
                 }
-                Operation::Scan(scan) => Outcome::Scanned(self.scan(&scan, &mut bytes_left)?),
+                Operation::Scan(scan) => Outcome::Scanned(self.scan_in(context, scan, &mut bytes_left)?),
             });
         }
         Ok(Transacted { is_met, at: context.index, outcomes })
+    }
+
+    /// Runs a scan of a transaction that has passed [`check`](Self::check).
+    fn scan_in(&self, context: &Context, scan: Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
+        let Some(at) = scan.at.filter(|_| context.feature_level < EXACT_SCANS) else {
+            return self.scan(&scan, bytes_left);
+        };
+        // Releases before 0.1.4 undo only the changes after the compacted index, and all replicas must agree.
+        let scan = Scan { at: Some(at.max(self.history()?.kept())), ..scan };
+        Ok(Page { at, ..self.scan(&scan, bytes_left)? })
     }
 
     fn meets(&self, key: &[u8], test: &Test) -> bool {
