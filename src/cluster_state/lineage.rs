@@ -222,6 +222,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn survivor_searches_for_former_members_for_a_limited_time() {
+        let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let (start, former) = (ClusterTime::default(), BTreeMap::from([(lost, "node2:1".parse().unwrap())]));
+        let loss = Loss::new(None, survivor, start, former, None);
+        assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME / 2)).count(), 1);
+        assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME)).count(), 0);
+    }
+
+    #[test]
     fn lineage_round_trips_as_text_and_only_later_generations_continue_it() {
         let parse = |text: &str| text.parse::<Lineage>();
         let first = parse(" 00AB09a7e2d4.7.f\r\n").unwrap();

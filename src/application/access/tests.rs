@@ -136,3 +136,10 @@ fn a_key_cannot_change_the_kind_of_a_denial() {
     let kinds = [revoked, denied.to_string()].map(|text| DenialKind::of(&text));
     assert_eq!(kinds, [DenialKind::Revoked, DenialKind::Permission]);
 }
+
+#[test]
+fn refused_connection_is_expired_or_untrusted() {
+    let kind = |reason: &str| DenialKind::of(&Denial::refused(reason).to_string());
+    assert_eq!(kind("the certificate has expired"), DenialKind::Expired);
+    assert_eq!(kind("unknown issuer \"has expired\""), DenialKind::Untrusted);
+}
