@@ -181,7 +181,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 
     /// Merges a short chunk with the one before it if both fit into one, and removes an empty one.
     fn merge(&mut self, bound: &K) {
-        let Some(chunk) = self.chunks.get(bound) else { return };
+        let chunk = &self.chunks[bound];
         let before = self.chunks.range::<K, _>(..bound).next_back();
         let fits =
             before.is_some_and(|(_, before)| before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) / 2);
@@ -189,7 +189,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
             return;
         }
         let before = before.map(|(before, _)| before.clone());
-        let Some(chunk) = self.chunks.remove(bound) else { return };
+        let chunk = self.chunks.remove(bound).expect("the bound is that of a chunk");
         if let Some(before) = before.and_then(|before| self.chunks.get_mut(&before)) {
             Arc::make_mut(before).extend(Arc::unwrap_or_clone(chunk));
         }

@@ -332,7 +332,7 @@ impl Enrollment {
                 }
             }
             Change::Admit(node, newcomer) => {
-                let Some(token) = self.tokens.get_mut(&newcomer.token) else { return };
+                let token = self.tokens.get_mut(&newcomer.token).expect("`is_needed` has found the token");
                 token.uses_left -= 1;
                 token.admitted.push(node);
                 let (authority, expires) = (token.authority, now.saturating_add(DAY));

@@ -676,7 +676,7 @@ impl Session {
         while self.answers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
             || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
         {
-            let Some((oldest, _)) = self.answers.first_key_value() else { return };
+            let (oldest, _) = self.answers.first_key_value().expect("a session above a limit has an answer");
             self.forget_below(oldest.saturating_add(1));
         }
     }
