@@ -1,0 +1,106 @@
+//! Ranges and grants. A restricted client gets every single key that is granted, and no range with any other key.
+
+use rivven_cluster::access::{Access, DenialKind, Grant, Permissions, Resource};
+use rivven_cluster::kv::{Operation, Query, Range, SYSTEM_PREFIX, Transaction};
+use rivven_cluster::node::{Caller, Rejection};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::{ClientError, KeyValue, StateMachine as _};
+
+use super::marks::Mark;
+use super::names::check_encodings;
+use crate::components::Counts;
+use crate::kit::runtime::choice::pick;
+
+/// Keys, each with the lock or the group that it belongs to.
+const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
+    ("a", None),
+    ("a is revoked; ", None),
+    ("ab", None),
+    ("b", None),
+    ("rivven/", None),
+    ("rivven/group/a/x", Some((Resource::Group, "a"))),
+    ("rivven/group/", Some((Resource::Group, ""))),
+    ("rivven/position/ab/x", Some((Resource::Group, "ab"))),
+    ("rivven/lock/1/a/", Some((Resource::Lock, "a"))),
+    ("rivven/lock/1/ab/", None),
+    ("rivven/lock/2/ab/", Some((Resource::Lock, "ab"))),
+    ("rivven/other/1/a/", None),
+    ("z", None),
+];
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let grants: Vec<Grant> = (0..draws.below(4)).map(|_| draw_grant(draws)).collect();
+    check_encodings(&grants);
+    let access = *pick(draws, &[Access::Read, Access::Write]);
+    let is_granted = |key: &str, owner: Option<(Resource, &str)>| {
+        grants.iter().filter(|grant| grant.access >= access).any(|grant| {
+            let is_direct = covers(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
+            is_direct || owner.is_some_and(|(resource, name)| covers(grant, resource, name))
+        })
+    };
+    let (key, owner) = *pick(draws, &KEYS);
+    let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(draws, &[1, 1, 500])) };
+    let is_allowed = allows(&grants, access, Range::key(key.clone()));
+    assert_eq!(is_allowed, is_granted(&key, owner), "{access} of {key:?} with {grants:?}");
+
+    let (start, range) = draw_range(draws);
+    if allows(&grants, access, range.clone()) {
+        marks.add(Mark::Granted, 1);
+        for (key, owner) in KEYS {
+            let is_reached = range.contains(key.as_bytes()) && (is_system(start) || !is_system(key));
+            assert!(!is_reached || is_granted(key, owner), "{grants:?} allow {access} of {key} in {range:?}");
+        }
+    }
+}
+
+pub(super) fn draw_grant(draws: &mut Stream) -> Grant {
+    let access = *pick(draws, &[Access::Read, Access::Write]);
+    let resource = *pick(draws, &[Resource::Key, Resource::Key, Resource::Lock, Resource::Group]);
+    match draws.below(3) {
+        0 => Grant::exact(access, resource, pick(draws, &KEYS).0),
+        1 => Grant::new(access, resource, pick(draws, &KEYS).0),
+        _ => Grant::new(access, resource, *pick(draws, &["", "a", "r"])),
+    }
+}
+
+/// Draws a range and checks which keys it contains. Also returns its start.
+fn draw_range(draws: &mut Stream) -> (&'static str, Range) {
+    let (start, end) = (pick(draws, &KEYS).0, pick(draws, &KEYS).0);
+    let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match draws.below(4) {
+        0 => (start, Range::key(start), &|key| key == start),
+        1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
+        2 => (start, Range::between(start, end), &|key| start <= key && key < end),
+        _ => ("", Range::all(), &|_| true),
+    };
+    let from = if draws.chance(1, 3) { pick(draws, &KEYS).0 } else { "" };
+    let range = range.starting_at(from.into());
+    for (key, _) in KEYS {
+        assert_eq!(range.contains(key.as_bytes()), contains(key) && key >= from, "{key} in {range:?}");
+    }
+    (start.max(from), range)
+}
+
+fn allows(grants: &[Grant], access: Access, range: Range) -> bool {
+    let (caller, authorizer) = (Caller::Client.into(), KeyValue::default().authorizer());
+    let permissions = Permissions::new(&caller, grants);
+    let verdict = match access {
+        Access::Read => authorizer.query(&permissions, &Query::Count(range).encode()),
+        Access::Write => {
+            authorizer.command(&permissions, &Transaction::new().then(Operation::Delete(range)).encode())
+        }
+    };
+    let Err(denial) = verdict else { return true };
+    assert!(denial.to_string().len() < 400, "a denial quotes all of a long key");
+    let error = ClientError::Rejected(Rejection::from(denial));
+    assert_eq!(error.denial(), Some(DenialKind::Permission), "{error}");
+    false
+}
+
+fn covers(grant: &Grant, resource: Resource, name: &str) -> bool {
+    let rest = name.strip_prefix(&grant.prefix);
+    grant.resource == resource && rest.is_some_and(|rest| rest.is_empty() || !grant.is_exact)
+}
+
+fn is_system(key: &str) -> bool {
+    key.starts_with(SYSTEM_PREFIX)
+}

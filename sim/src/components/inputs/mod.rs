@@ -1,0 +1,58 @@
+//! Gives generated and mutated input to the parsers and checks of the library.
+//!
+//! Each verdict is compared with an independent statement of its rule: valid input is accepted and survives a round
+//! trip, and invalid input is refused. A cluster of one node receives the changes of the policy, and records the flights.
+
+mod flights;
+mod grants;
+mod marks;
+mod names;
+mod node;
+mod policy;
+mod primitives;
+mod secrets;
+mod settings;
+
+use rivven_cluster::rng::{Seed, Stream};
+
+use self::marks::Mark;
+use super::{Component, Counts, Outcome};
+use crate::kit::runtime::panics::caught;
+
+type Check = fn(&mut Stream, &mut Counts);
+
+/// The checks, each with its name and the number of its cases in a seed.
+const CHECKS: [(&str, u64, Check); 7] = [
+    ("names", 40, names::check),
+    ("secrets", 8, secrets::check),
+    ("grants", 40, grants::check),
+    ("settings", 8, settings::check),
+    ("primitives", 1, primitives::check),
+    ("policy", 1, policy::check),
+    ("flights", 1, flights::check),
+];
+
+/// The world of the input from users and operators.
+pub struct Inputs;
+
+impl Component for Inputs {
+    fn command(&self) -> String {
+        "inputs".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut marks = Counts::default().including(Mark::ALL);
+        let result = caught(|| {
+            for (name, cases, check) in CHECKS {
+                if narrates {
+                    println!("checking {name}");
+                }
+                let mut draws = Seed::new(seed).stream(name, 0);
+                for _ in 0..cases {
+                    check(&mut draws, &mut marks);
+                }
+            }
+        });
+        Outcome { trace: 0, marks, violation: result.err() }
+    }
+}

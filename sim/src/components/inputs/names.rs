@@ -1,0 +1,97 @@
+//! Cluster names, addresses, principals and IDs of certificates.
+
+use core::fmt::{Debug, Display};
+use core::net::IpAddr;
+use core::num::{NonZeroU16, NonZeroU64};
+use core::str::FromStr;
+
+use rivven_cluster::access::{CertificateId, Principal};
+use rivven_cluster::id::{ClusterName, PeerName};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::wire::codec;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::marks::Mark;
+use crate::components::Counts;
+use crate::kit::runtime::choice::{below, pick};
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let text = draw(draws);
+    let name = parse::<ClusterName>(&text, is_label(&text));
+    marks.add(Mark::NameAccepted, u64::from(name.is_some()));
+    parse::<Principal>(&text, is_principal(&text));
+    parse::<CertificateId>(&text, text.len() == 32 && consists_of(&text, "0123456789abcdefABCDEF"));
+    if let Some(address) = parse::<PeerName>(&text, is_address(&text)) {
+        let is_local = match address.host().parse() {
+            Ok(IpAddr::V4(ip)) => ip.octets()[0] == 127,
+            Ok(IpAddr::V6(ip)) => ip.to_bits() == 1,
+            Err(_) => address.host() == "localhost",
+        };
+        assert_eq!(address.is_local(), is_local, "whether {text:?} is local");
+    }
+}
+
+fn draw(draws: &mut Stream) -> String {
+    let stem = match draws.below(4) {
+        0 => "a".repeat(*pick(draws, &[0, 1, 63, 64, 255, 256])),
+        1 => format!("{:016x}{:016X}", draws.draw(), draws.draw()),
+        _ => (*pick(draws, &["node-1", "client", "localhost", "127.0.0.1", "10.0.0.1", "[::1]", "::1"]))
+            .to_owned(),
+    };
+    let suffix = pick(draws, &["", "", ":0", ":1", ":65535", ":65536", ".client", ".operator", ".node-1"]);
+    let mut letters: Vec<char> = stem.chars().chain(suffix.chars()).collect();
+    for _ in 0..draws.below(3) {
+        let start = below(draws, letters.len() + 1);
+        let end = letters.len().min(start + below(draws, 2));
+        letters.splice(start..end, "--.:[]+0aZ_ \né".chars().nth(below(draws, 16)));
+    }
+    letters.into_iter().collect()
+}
+
+fn parse<T: Debug + DeserializeOwned + Display + FromStr + PartialEq + Serialize>(
+    text: &str,
+    is_valid: bool,
+) -> Option<T> {
+    let parsed = text.parse::<T>().ok();
+    assert_eq!(parsed.is_some(), is_valid, "parsing {text:?} as {}", core::any::type_name::<T>());
+    if let Some(value) = &parsed {
+        assert_eq!(value.to_string().parse().ok(), parsed, "printing changed a value");
+        check_encodings(value);
+    }
+    parsed
+}
+
+/// Checks that a value survives the wire format and JSON.
+pub(super) fn check_encodings<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
+    assert_eq!(codec::decode(&codec::encode(value)).as_ref(), Ok(value), "the wire format changed a value");
+    let decoded = serde_json::to_string(value).and_then(|json| serde_json::from_str(&json));
+    assert_eq!(decoded.ok().as_ref(), Some(value), "JSON changed a value");
+}
+
+fn is_label(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text.trim_matches('-') == text
+        && consists_of(text, "abcdefghijklmnopqrstuvwxyz0123456789-")
+}
+
+fn is_principal(text: &str) -> bool {
+    match text.split('.').collect::<Vec<_>>()[..] {
+        ["client" | "operator"] => true,
+        [name, "client" | "operator"] => is_label(name),
+        _ => text.strip_prefix("node-").is_some_and(|id| id.parse::<NonZeroU64>().is_ok()),
+    }
+}
+
+fn is_address(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_unambiguous = matches!(host.as_bytes(), [b'[', .., b']']) || !host.contains(':');
+    is_unambiguous
+        && host.len() < 256
+        && host.split_whitespace().eq([host])
+        && port.parse::<NonZeroU16>().is_ok()
+}
+
+fn consists_of(text: &str, alphabet: &str) -> bool {
+    text.chars().all(|letter| alphabet.contains(letter))
+}

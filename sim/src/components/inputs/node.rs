@@ -1,0 +1,91 @@
+//! A cluster of one node, whose disk completes every write at once.
+
+use core::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+
+use rivven_cluster::KeyValue;
+use rivven_cluster::flight::Ring;
+use rivven_cluster::id::RequestId;
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Caller, Config, Durable, Input, Node, Output, Reply, Request};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::rng::Seed;
+use rivven_cluster::time::Instant;
+
+use crate::cluster::world::identities::node_id;
+
+pub(super) struct Single {
+    pub(super) node: Node<KeyValue>,
+    pub(super) ring: Option<Ring>,
+    now: Instant,
+    last_request: RequestId,
+}
+
+pub(super) fn config() -> Config {
+    let mut config = Config::new(node_id(1), "node1:1".parse().expect("an address"), BTreeSet::new());
+    config.limits.founding_delay = Duration::ZERO;
+    config
+}
+
+impl Single {
+    /// Starts the node, and runs it until it leads at the latest feature level.
+    pub(super) fn start(seed: Seed) -> Single {
+        let now = Instant::ORIGIN;
+        let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), now)
+            .expect("valid settings");
+        let mut single = Single { node, ring: None, now, last_request: RequestId::default() };
+        single.drain();
+        while single.node.metadata().feature_level() < FEATURE_LEVEL {
+            assert!(single.now < now + Duration::from_secs(60), "the node does not form a cluster");
+            single.now = single.now + Duration::from_millis(100);
+            single.node.handle_timeout(single.now);
+            single.drain();
+        }
+        single
+    }
+
+    /// Sends the request of an operator.
+    pub(super) fn ask(&mut self, request: Request) -> Reply {
+        self.last_request = self.last_request.next();
+        self.handle(Input::Request { id: self.last_request, from: Caller::Operator, request });
+        let [reply] = self.drain().try_into().expect("a request has one reply");
+        reply
+    }
+
+    fn handle(&mut self, input: Input) {
+        if let Some(ring) = &mut self.ring {
+            ring.input(self.now, &input);
+        }
+        self.node.handle(self.now, input);
+    }
+
+    fn drain(&mut self) -> Vec<Reply> {
+        let (mut inputs, mut replies) = (VecDeque::new(), Vec::new());
+        loop {
+            while let Some(output) = self.node.poll() {
+                if let Some(ring) = &mut self.ring {
+                    ring.output(&output);
+                }
+                match output {
+                    Output::Write(batch) => inputs.push_back(Input::Written(batch.id)),
+                    Output::BuildSnapshot => {
+                        inputs.extend(self.node.take_job().map(|job| Input::SnapshotBuilt(job.write())))
+                    }
+                    Output::SaveSnapshot(_) => inputs.push_back(Input::SnapshotSaved),
+                    Output::Reply { reply, .. } => replies.push(reply),
+                    Output::Read { .. }
+                    | Output::Send { .. }
+                    | Output::Dial(_)
+                    | Output::HangUp(_)
+                    | Output::Gossip(_)
+                    | Output::Event(_) => {}
+                }
+            }
+            if let Some(ring) = &mut self.ring {
+                ring.settled(&self.node);
+            }
+            let Some(input) = inputs.pop_front() else { return replies };
+            self.handle(input);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Valid and invalid changes of the access policy, up to its limits, compared with a model.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::access::{Access, Change, Grant, PolicyError, Principal, Resource, Revocation};
+use rivven_cluster::node::{Caller, Reply, Request};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::wire::codec;
+
+use super::grants::draw_grant;
+use super::marks::Mark;
+use super::node::Single;
+use crate::components::Counts;
+use crate::kit::runtime::choice::pick;
+
+const CLIENTS_MAX: usize = 1024;
+const REVOCATIONS_MAX: usize = 16_384;
+/// Beginning of the query that carries a change, in the wire format.
+const CHANGE_POLICY: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x10";
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let client = |number| format!("{number}.client").parse().expect("a principal");
+    let mut changes = match draws.below(200) {
+        0 => (0..REVOCATIONS_MAX).map(|number| Change::Revoke(Revocation::Name(client(number)))).collect(),
+        1..=4 => (0..CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect(),
+        _ => Vec::new(),
+    };
+    changes.extend((0..30).map(|_| draw_change(draws)));
+    let (mut single, mut model) = (Single::start(Seed::new(draws.draw())), Model::default());
+    for change in changes {
+        let query = [CHANGE_POLICY, &codec::encode(&change)].concat().into();
+        match (model.apply(&change), single.ask(Request::QueryStale { query })) {
+            (Ok(()), Reply::Done { .. }) => {}
+            (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
+                let mark = if matches!(change, Change::Revoke(_)) {
+                    Mark::RevocationsFull
+                } else {
+                    Mark::ClientsFull
+                };
+                marks.add(mark, u64::from(error == PolicyError::Full));
+            }
+            (expected, reply) => panic!("expected {expected:?}, but got {reply:?} for `{change}`"),
+        }
+    }
+    let policy = single.node.cluster_state().policy();
+    assert!(policy.revocations().eq(&model.revoked), "the revocations differ from the model");
+    let clients = policy.clients().map(|(client, grants)| (*client, grants.iter().cloned().collect()));
+    assert!(clients.eq(model.clients), "the grants differ from the model");
+}
+
+fn draw_change(draws: &mut Stream) -> Change {
+    let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
+    let principal = pick(draws, &names).parse().expect("a principal");
+    let grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
+    let grants = match draws.below(12) {
+        0 => (0..*pick(draws, &[64, 65])).map(grant).collect(),
+        1 => vec![grant(*pick(draws, &[128, 129]))],
+        2..=5 => vec![grant(1)],
+        _ => vec![draw_grant(draws)],
+    };
+    match draws.below(8) {
+        0 | 1 => Change::Restrict(principal, grants),
+        2 => Change::Grant(principal, grants),
+        3 => Change::Withdraw(principal, grants),
+        4 => Change::Unrestrict(principal),
+        5 => Change::Reinstate(Revocation::Name(principal)),
+        _ => Change::Revoke(Revocation::Name(principal)),
+    }
+}
+
+#[derive(Default)]
+struct Model {
+    clients: BTreeMap<Principal, BTreeSet<Grant>>,
+    revoked: BTreeSet<Revocation>,
+}
+
+impl Model {
+    fn apply(&mut self, change: &Change) -> Result<(), PolicyError> {
+        match change {
+            Change::Restrict(client, grants)
+            | Change::Grant(client, grants)
+            | Change::Withdraw(client, grants) => {
+                let mut grants = grants.iter().cloned().collect();
+                self.admit(client, &grants)?;
+                if !matches!(change, Change::Restrict(..)) {
+                    let default = self.clients.get(&Caller::Client.into());
+                    let before = self.clients.get(client).or(default).ok_or(PolicyError::Unrestricted)?;
+                    grants =
+                        if matches!(change, Change::Grant(..)) { before | &grants } else { before - &grants };
+                    self.admit(client, &grants)?;
+                }
+                self.clients.insert(*client, grants);
+            }
+            Change::Unrestrict(client) if client.role() != Caller::Client => {
+                return Err(PolicyError::NotAClient);
+            }
+            Change::Unrestrict(client) => _ = self.clients.remove(client),
+            Change::Revoke(revocation @ Revocation::Name(name)) => {
+                let is_full = self.revoked.len() == REVOCATIONS_MAX && !self.revoked.contains(revocation);
+                match name.role() {
+                    Caller::Operator if name.name().is_none() => return Err(PolicyError::OwnAccess),
+                    Caller::Node(node) if node.value() == 1 => return Err(PolicyError::Member(node)),
+                    _ if is_full => return Err(PolicyError::Full),
+                    Caller::Client | Caller::Operator | Caller::Node(_) => {
+                        _ = self.revoked.insert(*revocation)
+                    }
+                }
+            }
+            Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
+            Change::Revoke(_) | _ => unreachable!("`{change}` is never drawn"),
+        }
+        Ok(())
+    }
+
+    fn admit(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
+        if client.role() != Caller::Client {
+            Err(PolicyError::NotAClient)
+        } else if grants.len() > 64 || grants.iter().any(|grant| grant.prefix.len() > 128) {
+            Err(PolicyError::TooLarge)
+        } else if self.clients.len() == CLIENTS_MAX && !self.clients.contains_key(client) {
+            Err(PolicyError::Full)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tapes of random draws, shared maps and the length of frames.
+
+use std::collections::BTreeMap;
+
+use rivven_cluster::node::Request;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::shared_map::SharedMap;
+use rivven_cluster::wire::{FRAME_BYTES_MAX, Frame, codec};
+
+use super::marks::Mark;
+use crate::components::Counts;
+use crate::kit::runtime::choice::{below, pick};
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    check_tape(draws);
+    check_map(draws);
+    if draws.chance(1, 32) {
+        let id = 1;
+        let request = Request::Query { query: vec![0; FRAME_BYTES_MAX - below(draws, 14)].into() };
+        let is_too_long = codec::encoded_length(&(id, &request)) > FRAME_BYTES_MAX;
+        assert_eq!(Frame::Request { id, request }.encode().is_err(), is_too_long, "wrong limit of a frame");
+        marks.add(Mark::FrameTooLong, u64::from(is_too_long));
+    }
+}
+
+/// A tape can dictate any draw. After it, the stream continues as if there had been no tape.
+fn check_tape(draws: &mut Stream) {
+    let (bound, width) = *pick(draws, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
+    let values = [draws.below(bound), bound - 1];
+    let tape = values.map(|value| value.to_le_bytes()[..width].to_vec()).concat();
+    let mut taped = draws.clone().behind(&tape);
+    for value in values.into_iter().chain([draws.below(bound)]) {
+        assert_eq!(taped.below(bound), value, "wrong draw below {bound}");
+    }
+}
+
+/// A shared map behaves like an ordered one, and a change does not affect its copies.
+fn check_map(draws: &mut Stream) {
+    let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+    for _ in 0..32 {
+        let (copy, before) = (map.clone(), model.clone());
+        let (key, value) = (draws.below(8), draws.below(3));
+        if value == 0 {
+            assert_eq!(map.remove(&key), model.remove(&key), "wrong removed value");
+        } else {
+            assert_eq!(map.insert(key, value), model.insert(key, value), "wrong replaced value");
+        }
+        assert!(copy.iter().eq(&before), "a change affected a copy");
+        assert_eq!(map == copy, model == before, "wrong comparison of {model:?} and {before:?}");
+    }
+}

@@ -1,0 +1,64 @@
+//! Extreme settings of a node, and the versions of a binary. Validation must predict whether a node starts.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::KeyValue;
+use rivven_cluster::node::{Durable, Gossip, Node, Partitioning};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{Rules, RulesInForce};
+use rivven_cluster::swim::Timing;
+use rivven_cluster::time::Instant;
+
+use super::marks::Mark;
+use super::node::config;
+use crate::components::Counts;
+use crate::kit::runtime::choice::pick;
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let mut partitioning =
+        Partitioning { weight: *pick(draws, &[0, 1, 1, u32::MAX]), ..Partitioning::default() };
+    let usual = partitioning.settings.beat_interval;
+    let beat_interval = *pick(draws, &[usual, usual, usual, Duration::from_nanos(1), Duration::MAX]);
+    partitioning.settings.beat_interval = beat_interval;
+    let mut config = config();
+    config.limits.proposals_max = *pick(draws, &[0, 1, 100, usize::MAX]);
+    config.gossip = draws.chance(1, 2).then(|| Gossip {
+        cluster: "inputs".parse().expect("a name"),
+        address: ([10, 0, 0, 1], 1).into(),
+        seeds: BTreeSet::new(),
+        zone: 0,
+        timing: Timing::LAN,
+        datagram_max: *pick(draws, &[511, 512, 65_000, 65_001]),
+    });
+    let is_valid = partitioning.weight > 0
+        && beat_interval == usual
+        && config.limits.proposals_max > 0
+        && config.gossip.as_ref().is_none_or(|gossip| (512..=65_000).contains(&gossip.datagram_max));
+    config.partitioning = Some(partitioning);
+    assert_eq!(config.validate().is_ok(), is_valid, "validating {config:?}");
+    let started =
+        Node::start(config.clone(), Seed::new(1), Durable::default(), KeyValue::default(), Instant::ORIGIN);
+    assert_eq!(started.is_ok(), is_valid, "starting with {config:?}");
+    marks.add(Mark::SettingsAccepted, u64::from(is_valid));
+    check_rules(draws);
+}
+
+/// A binary runs the versions that it supports of its own state machine. Otherwise the error says what it supports.
+fn check_rules(draws: &mut Stream) {
+    let name = *pick(draws, &["", "shop", "store"]);
+    let (latest, version) = (*pick(draws, &[2, 3]), *pick(draws, &[1, 2, 3, 4]));
+    let Err(error) = Rules::new(name, 2..=latest).check(&RulesInForce::new("store", version)) else {
+        return assert!(
+            name == "store" && (2..=latest).contains(&version),
+            "{name:?} runs version {version}"
+        );
+    };
+    assert!(name != "store" || !(2..=latest).contains(&version), "{error}");
+    let supported = match name {
+        "" => "without a name".to_owned(),
+        "store" => format!(" {latest}:"),
+        other => format!("{other:?}"),
+    };
+    assert!(error.to_string().contains(&supported), "{error}");
+}
