@@ -1,0 +1,40 @@
+//! Applies a drawn log to the cluster state and a state machine, without Raft.
+//!
+//! The log has commands for the key-value store and for a typed state machine, sessions of several callers, join tokens,
+//! and changes of the policy, the version and the feature level. Two replicas apply it. One is restored from a snapshot
+//! at random points, and must behave like the other, whose results are compared with small models.
+
+mod entries;
+mod keys;
+mod marks;
+mod replica;
+mod sessions;
+mod snapshots;
+mod tokens;
+mod typed;
+mod world;
+
+use rivven_cluster::rng::Seed;
+
+use self::marks::Mark;
+use self::world::World;
+use super::{Component, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// The world of the replicated state.
+pub struct Machines;
+
+impl Component for Machines {
+    fn command(&self) -> String {
+        "machines".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut world = World::new(Seed::new(seed).stream("machines", 0), narrates);
+        let violation = caught(|| {
+            world.run();
+            snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);
+        });
+        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation: violation.err() }
+    }
+}

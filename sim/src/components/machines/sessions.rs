@@ -1,0 +1,81 @@
+//! The rules of a session: it serves its owner while it lives, and applies each command at most once.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::access::Principal;
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Applied, ClusterTime, Ticket};
+
+use super::entries::Stamp;
+use super::marks::Mark;
+use crate::components::Counts;
+
+#[derive(Default)]
+pub(super) struct Session {
+    pub(super) owner: Option<Stamp>,
+    pub(super) lifetime: Duration,
+    pub(super) expires: ClusterTime,
+    /// The lowest number above all that were used.
+    pub(super) next: u64,
+    /// Whether an operator or the client has ended the session.
+    pub(super) is_ended: bool,
+    /// Whether the table was full at a feature level that evicts sessions.
+    pub(super) may_be_evicted: bool,
+    /// The restricted client that has sent commands.
+    pub(super) claimant: Option<Principal>,
+    pub(super) answers: BTreeMap<u64, Bytes>,
+}
+
+/// One use of a session.
+#[derive(Debug)]
+pub(super) struct Use {
+    pub(super) ticket: Ticket,
+    pub(super) stamp: Option<Stamp>,
+    pub(super) has_command: bool,
+}
+
+impl Session {
+    pub(super) fn check(&mut self, now: ClusterTime, used: &Use, applied: &Applied, marks: &mut Counts) {
+        let number = used.ticket.number;
+        let is_live = !self.is_ended && now < self.expires;
+        let Applied::Answered { answer, is_new, .. } = applied else {
+            let is_valid = is_live && used.stamp == self.owner && number >= self.next;
+            assert!(!is_valid || self.may_be_evicted, "{used:?} was refused");
+            // A retry whose answer is forgotten still renews the session.
+            if is_live && used.stamp == self.owner {
+                self.expires = now.after(self.lifetime);
+            }
+            return;
+        };
+        assert!(is_live, "{used:?} was served after the end of the session");
+        self.expires = now.after(self.lifetime);
+        if let (Some(owner), Some(stamp)) = (self.owner, used.stamp) {
+            let is_shared = !stamp.is_restricted && owner.caller.name().or(stamp.caller.name()).is_none();
+            assert!(
+                owner.caller == stamp.caller || is_shared,
+                "{used:?} was served in the session of {owner:?}"
+            );
+        }
+        if !used.has_command {
+            return;
+        }
+        if let Some(Stamp { caller, is_restricted: true }) = used.stamp {
+            assert_eq!(*self.claimant.get_or_insert(caller), caller, "restricted clients share a session");
+        }
+        self.next = self.next.max(number + 1);
+        if *is_new {
+            assert!(self.answers.insert(number, answer.clone()).is_none(), "{used:?} was applied twice");
+            return;
+        }
+        assert!(self.answers.get(&number) == Some(answer), "{used:?} got another answer than before");
+        let retained: Vec<usize> = self.answers.range(number..).map(|(_, answer)| answer.len()).collect();
+        assert!(retained.len() <= Knob::SessionAnswers.or(ANSWERS_MAX), "too many answers are retained");
+        assert!(
+            retained.len() == 1 || retained.iter().sum::<usize>() <= ANSWER_BYTES_MAX,
+            "too many bytes are retained"
+        );
+        marks.add(Mark::Retried, 1);
+    }
+}

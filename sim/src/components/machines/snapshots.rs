@@ -1,0 +1,103 @@
+//! Typed states that load incorrectly. Verification must refuse exactly those snapshots that lose information.
+
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{Context, RestoreError, SnapshotFormat};
+use rivven_cluster::{Replicated, StateMachine as _, Typed};
+use serde::{Deserialize, Serialize};
+
+use super::marks::Mark;
+use crate::components::Counts;
+use crate::kit::runtime::choice::pick;
+use crate::kit::runtime::panics::caught;
+
+// Each version has its own encoding. The custom one is CBOR with one more byte.
+const BINCODE: u16 = 1;
+const CBOR: u16 = 2;
+const CUSTOM: u16 = 3;
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Sample {
+    flaw: Flaw,
+    set: Vec<u64>,
+    span: core::ops::Range<u64>,
+    nested: Option<Option<u64>>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+enum Flaw {
+    None,
+    /// Harmless, like the order of a hash set.
+    Reorders,
+    SwapsFields,
+    DropsItems,
+    Unreadable,
+}
+
+impl Replicated for Sample {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, (): ()) {}
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot_format(version: u16) -> SnapshotFormat {
+        if version == BINCODE { SnapshotFormat::Bincode } else { SnapshotFormat::Cbor }
+    }
+
+    fn save(&self, version: u16) -> Vec<u8> {
+        let mut bytes = Sample::snapshot_format(version).encode(self);
+        bytes.extend((version == CUSTOM).then_some(0));
+        bytes
+    }
+
+    fn load(version: u16, bytes: &[u8]) -> Result<Sample, RestoreError> {
+        let bytes = &bytes[..bytes.len() - usize::from(version == CUSTOM)];
+        let mut sample: Sample = Sample::snapshot_format(version).decode(bytes)?;
+        match sample.flaw {
+            Flaw::None => {}
+            Flaw::Reorders => sample.set.reverse(),
+            Flaw::SwapsFields => sample.span = sample.span.end..sample.span.start,
+            Flaw::DropsItems => sample.set.clear(),
+            Flaw::Unreadable => return Err(RestoreError("the sample is unreadable".to_owned())),
+        }
+        Ok(sample)
+    }
+}
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let sample = Sample {
+        flaw: *pick(
+            draws,
+            &[Flaw::None, Flaw::Reorders, Flaw::SwapsFields, Flaw::DropsItems, Flaw::Unreadable],
+        ),
+        set: (0..draws.below(5)).map(|_| draws.below(1000)).collect(),
+        span: draws.below(3)..draws.below(3),
+        nested: *pick(draws, &[None, None, Some(Some(1)), Some(None)]),
+    };
+    let is_lossless = match sample.flaw {
+        Flaw::None | Flaw::Reorders => true,
+        Flaw::SwapsFields => sample.span.start == sample.span.end,
+        Flaw::DropsItems => sample.set.is_empty(),
+        Flaw::Unreadable => false,
+    };
+    let mut machine = Typed::new(sample.clone());
+    for version in [BINCODE, CBOR, CUSTOM] {
+        let saved = caught(|| sample.save(version));
+        let is_ambiguous = version != BINCODE && sample.nested == Some(None);
+        assert_eq!(saved.is_err(), is_ambiguous, "saving {sample:?} in version {version}");
+        let Ok(mut snapshot) = saved else { continue };
+        let verifier = machine.verifier().expect("a typed state machine has a verifier");
+        let is_verified = verifier.decode(version, &snapshot).is_ok();
+        assert_eq!(is_verified, is_lossless, "verifying {sample:?} in version {version}");
+        marks.add(Mark::FlawFound, u64::from(!is_verified));
+        snapshot.resize(if draws.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 }, 0);
+        assert!(machine.restore_as(version, &snapshot).is_err(), "a snapshot of a wrong length was restored");
+        assert_eq!(*machine.state(), sample, "a refused snapshot changed the state");
+    }
+    machine
+        .restore_as(CBOR, &sample.save(BINCODE))
+        .expect("the initial snapshot survives a change of the format");
+}

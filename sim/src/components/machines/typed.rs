@@ -1,0 +1,168 @@
+//! A typed state machine, and a model of its answers to valid and invalid requests.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{own_command, own_query};
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{Context, DatabaseApi, Rules, SnapshotFormat};
+use rivven_cluster::wire::codec;
+use rivven_cluster::{Replicated, StateMachine};
+use serde::{Deserialize, Serialize};
+
+use crate::kit::runtime::choice::{below, pick};
+
+pub(super) const NAME: &str = "counter";
+pub(super) const VERSION_MAX: u16 = 3;
+const TYPED: u8 = 0xfd;
+const DEPTH_MAX: usize = 16;
+/// Feature level from which the depth of a command is limited.
+const DEPTH_LIMITED: u16 = 5;
+const WATCH: u8 = 1;
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(super) struct Counter {
+    pub(super) total: u64,
+    pub(super) deadline: Option<Duration>,
+    pub(super) changed: LogIndex,
+    pub(super) reports_keys: bool,
+}
+
+/// A number in unary, so that its value is its depth.
+#[derive(Deserialize, Serialize)]
+pub(super) enum Number {
+    Zero,
+    Next(Box<Number>),
+}
+
+impl Number {
+    fn value(&self) -> u64 {
+        match self {
+            Number::Zero => 0,
+            Number::Next(rest) => rest.value() + 1,
+        }
+    }
+}
+
+impl Replicated for Counter {
+    type Command = Number;
+    type Answer = u64;
+    type Query = u64;
+    type Reply = u64;
+
+    fn rules() -> Rules {
+        Rules::new(NAME, 1..=VERSION_MAX)
+    }
+
+    fn apply(&mut self, context: &Context, command: Number) -> u64 {
+        self.total += command.value();
+        self.changed = context.index;
+        self.deadline = Some(context.time + Duration::from_secs(1));
+        self.total
+    }
+
+    fn query(&self, _: u64) -> u64 {
+        self.total
+    }
+
+    fn waits(&self, seen: &u64) -> bool {
+        *seen == self.total
+    }
+
+    fn watched_prefix(_: &u64) -> Bytes {
+        NAME.into()
+    }
+
+    /// Forgets the changes that lead to an odd total, as if they had been compacted.
+    fn keys_changed_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
+        let is_known = index >= self.changed || self.total.is_multiple_of(2);
+        (self.reports_keys && is_known).then(|| vec![NAME.into()])
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+
+    fn deadline_reached(&mut self, _: &Context) {
+        self.deadline = None;
+    }
+
+    fn max_depth(_: u16) -> usize {
+        DEPTH_MAX
+    }
+
+    fn snapshot_format(version: u16) -> SnapshotFormat {
+        if version == VERSION_MAX { SnapshotFormat::Cbor } else { SnapshotFormat::Bincode }
+    }
+}
+
+/// The expected total. It also serves the same requests as a database would.
+#[derive(Default)]
+pub(super) struct Total(u64);
+
+impl DatabaseApi for Total {
+    type Command = Number;
+    type Answer = u64;
+    type Query = u64;
+    type Reply = u64;
+
+    fn api_rules() -> Rules {
+        Counter::rules()
+    }
+
+    fn keeps_waiting(seen: &u64, total: &u64) -> bool {
+        seen == total
+    }
+}
+
+#[derive(Debug, Deserialize, PartialEq)]
+enum CommandResult {
+    Answer(u64),
+    TooEarly(u16),
+    Malformed,
+}
+
+pub(super) fn draw_command(draws: &mut Stream) -> Bytes {
+    let mut bytes = vec![TYPED, *pick(draws, &[1, 1, 2, 3])];
+    bytes.extend(vec![1; *pick(draws, &[1, 2, 3, DEPTH_MAX + 1])]);
+    bytes.push(0);
+    match draws.below(8) {
+        0 => bytes.truncate(1 + below(draws, bytes.len())),
+        1 => bytes.push(0),
+        _ => {}
+    }
+    own_command(&bytes)
+}
+
+impl Total {
+    pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
+        let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED;
+        if !is_too_deep {
+            let served = Total::serve_command(context, command, |number| Ok(self.0 + number.value()));
+            assert_eq!(served.ok().as_deref(), Some(answer), "a database answers {command:?} differently");
+        }
+        let expected = match &command[2..] {
+            [needs, ..] if u16::from(*needs) > context.version => CommandResult::TooEarly(context.version),
+            [_, ones @ .., 0] if !ones.contains(&0) && !is_too_deep => {
+                self.0 += to_u64(ones.len());
+                CommandResult::Answer(self.0)
+            }
+            _ => CommandResult::Malformed,
+        };
+        assert_eq!(codec::decode(answer), Ok(expected), "wrong answer to {command:?}");
+    }
+
+    pub(super) fn check_query(&self, draws: &mut Stream, machine: &dyn StateMachine) {
+        let mut query = codec::encode(&(self.0 + draws.below(2), draws.below(3)));
+        query.truncate(query.len() - below(draws, 2));
+        let served = Total::serve_query(&query, |_| Ok(self.0));
+        assert_eq!(served.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
+    }
+
+    /// Returns a query that waits for the next change.
+    pub(super) fn watch(&self) -> Bytes {
+        own_query(&codec::encode(&(self.0, WATCH)))
+    }
+}

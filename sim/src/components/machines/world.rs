@@ -1,0 +1,350 @@
+//! Draws the entries of the log, and applies them to both replicas and to the models.
+
+use core::num::NonZeroU16;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::access::{ACCESS_CHANGES, ACCESS_CONTROL, Access, Change, Grant, Revocation};
+use rivven_cluster::id::{BootId, LogIndex, Term, Token};
+use rivven_cluster::knobs::{Knob, Knobs};
+use rivven_cluster::kv::{Query, WithMap, own_command};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::partition::metadata::command::Registration;
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL};
+use rivven_cluster::raft::Position;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::session::{
+    Applied, ClusterTime, LEASES, Proposal, Release, SESSIONS_END, SESSIONS_MAX, Ticket,
+};
+use rivven_cluster::state_machine::RulesInForce;
+use rivven_cluster::{StateMachine as _, Typed};
+
+use super::entries::{self, Stamp, control, stamped};
+use super::keys::{self, Keys};
+use super::marks::Mark;
+use super::replica::{Call, Replica};
+use super::sessions::{Session, Use};
+use super::tokens::{DAY, Enrollment};
+use super::typed::{self, Counter, Total};
+use crate::cluster::world::identities::node_id;
+use crate::components::Counts;
+use crate::kit::runtime::choice::pick;
+
+const STEPS: usize = 200;
+/// Number of changes that fill the tables of tokens and admissions.
+const FLOOD: usize = 500;
+const KNOBS: [Knob; 8] = [
+    Knob::HistoryChanges,
+    Knob::ChangeGroups,
+    Knob::ScanKeys,
+    Knob::ScanBytes,
+    Knob::Sessions,
+    Knob::SessionsPerEntry,
+    Knob::SessionAnswers,
+    Knob::MapChunk,
+];
+
+pub(super) struct World {
+    draws: Stream,
+    narrates: bool,
+    pub(super) marks: Counts,
+    index: LogIndex,
+    time: ClusterTime,
+    map_since: u16,
+    machine_since: u16,
+    empty: Replica,
+    steady: Replica,
+    restored: Replica,
+    keys: Keys,
+    total: Total,
+    sessions: BTreeMap<LogIndex, Session>,
+    enrollment: Enrollment,
+}
+
+impl World {
+    pub(super) fn new(mut draws: Stream, narrates: bool) -> World {
+        let (map_since, machine_since) = *pick(&mut draws, &[(1, 1), (1, 2), (2, 1)]);
+        let counter = Counter { reports_keys: draws.chance(1, 2), ..Counter::default() };
+        let machine = WithMap::new(Typed::new(counter)).map_since(map_since).machine_since(machine_since);
+        let empty = Replica { state: ClusterState::default(), machine };
+        World {
+            keys: Keys::new(&mut draws),
+            // The log of a restored cluster begins far ahead.
+            index: LogIndex::new(*pick(&mut draws, &[1, 1 << 41])),
+            draws,
+            narrates,
+            marks: Counts::default(),
+            time: ClusterTime::default(),
+            map_since,
+            machine_since,
+            steady: empty.clone(),
+            restored: empty.clone(),
+            empty,
+            total: Total::default(),
+            sessions: BTreeMap::new(),
+            enrollment: Enrollment::default(),
+        }
+    }
+
+    pub(super) fn run(&mut self) {
+        let lower = |knob| {
+            // The groups are joined until half of their limit remains, which must not be 0.
+            let lowest = if knob == Knob::ChangeGroups { 2 } else { 1 };
+            Some((knob, NonZeroU16::new(*pick(&mut self.draws, &[0, 0, lowest, 2, 4]))?))
+        };
+        let _scope = KNOBS.into_iter().filter_map(lower).collect::<Knobs>().enter();
+        self.order(Command::RegisterNode(Registration {
+            node: node_id(1),
+            token: Token::new(1),
+            boot: BootId::new(1),
+            address: "host:1".parse().expect("an address"),
+            known: None,
+            ended: None,
+            is_durable: true,
+            weight: 1,
+            rack: None,
+            features: FEATURE_LEVEL,
+        }));
+        for _ in 0..self.draws.below(FEATURE_LEVEL.into()) {
+            self.raise_level();
+        }
+        for _ in 0..STEPS {
+            self.step();
+        }
+        if self.draws.chance(1, 32) {
+            for _ in 0..FLOOD {
+                self.enroll(true);
+            }
+        }
+        self.restore();
+    }
+
+    fn step(&mut self) {
+        let (time, level) = (self.time, self.steady.level());
+        match self.draws.below(100) {
+            0 => self.raise_level(),
+            1 | 2 => {
+                let rules = RulesInForce::new(typed::NAME, typed::VERSION_MAX.min(self.steady.version() + 1));
+                self.apply(&control(time, entries::IN_FORCE, &rules));
+            }
+            3 => self.time = time.after(DAY / 3),
+            4..=8 => self.time = time.after(Duration::from_millis(500 * self.draws.below(4))),
+            9 => self.index = LogIndex::new(self.index.value() + self.draws.below(1 << 22)),
+            10..=12 => self.restore(),
+            13 | 14 => drop(self.apply(&control(time, entries::TIMER, &()))),
+            15 if level >= ACCESS_CHANGES => drop(self.apply(&control(time, entries::BEGIN_LINEAGE, &7_u64))),
+            16 if level >= ACCESS_CHANGES => self.terminate(),
+            17 | 18 => self.change_policy(),
+            19..=33 => self.enroll(false),
+            34..=40 => self.open(),
+            41..=48 => {
+                let command = self.draw_command();
+                self.apply(&Proposal::Command(command).seal(time));
+            }
+            49..=64 => self.query(),
+            _ => self.use_session(),
+        }
+    }
+
+    fn raise_level(&mut self) {
+        let from = self.steady.level();
+        self.order(Command::SetFeatureLevel { from, to: from + 1 });
+        assert_eq!(self.steady.level(), FEATURE_LEVEL.min(from + 1), "wrong feature level");
+    }
+
+    fn order(&mut self, command: Command) {
+        self.apply(&Proposal::Metadata(Box::new(command)).seal(self.time));
+    }
+
+    fn restore(&mut self) {
+        self.enrollment.check(&self.steady.state);
+        let snapshot = self.restored.snapshot();
+        assert!(snapshot == self.steady.snapshot(), "the snapshots of the replicas differ");
+        self.restored = self.empty.clone();
+        self.restored.restore(&mut self.draws, &snapshot);
+        assert!(self.restored.state == self.steady.state, "a snapshot changed the cluster state");
+        assert!(self.restored.machine.map() == self.steady.machine.map(), "a snapshot changed the keys");
+        self.marks.add(Mark::Restored, 1);
+    }
+
+    fn change_policy(&mut self) {
+        let Some(Stamp { caller, .. }) = self.draw_stamp() else { return };
+        let grants = Grant::all(Access::Read, "a");
+        let change = match self.draws.below(3) {
+            0 => Change::Restrict(caller, grants),
+            1 => Change::Grant(caller, grants),
+            _ => Change::Revoke(Revocation::Name(caller)),
+        };
+        let was_restricted = self.steady.state.policy().grants_of(&caller).is_some();
+        self.apply(&control(self.time, entries::ACCESS, &change));
+        let is_restricted = self.steady.state.policy().grants_of(&caller).is_some();
+        assert!(
+            matches!(change, Change::Restrict(..)) || is_restricted == was_restricted,
+            "`{change}` restricts"
+        );
+    }
+
+    fn enroll(&mut self, floods: bool) {
+        let change = self.enrollment.draw(&mut self.draws, floods);
+        self.apply(&control(self.time, entries::ENROLL, &change));
+        self.enrollment.apply(self.time.elapsed(), change, &mut self.marks);
+    }
+
+    fn open(&mut self) {
+        let (owner, lifetime) = (self.draw_stamp(), Duration::from_secs(*pick(&mut self.draws, &[1, 2, 60])));
+        let is_full = self.steady.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
+        let evicts = is_full && self.steady.level() < SESSIONS_END;
+        for session in self.sessions.values_mut() {
+            session.may_be_evicted |= evicts;
+        }
+        let Applied::Opened(id) = self.apply(&stamped(owner, Proposal::Open { lifetime }.seal(self.time)))
+        else {
+            assert!(
+                (is_full && !evicts) || owner.is_some_and(|it| it.is_restricted),
+                "a session was refused"
+            );
+            return;
+        };
+        self.sessions.insert(
+            id,
+            Session { owner, lifetime, expires: self.time.after(lifetime), ..Session::default() },
+        );
+    }
+
+    fn terminate(&mut self) {
+        let Some(id) = self.draw_session() else { return };
+        let release = *pick(&mut self.draws, &[Release::AtExpiry, Release::UnsafeImmediate]);
+        self.session(id).is_ended = true;
+        if release == Release::UnsafeImmediate {
+            self.session(id).expires = self.time;
+        }
+        self.apply(&control(self.time, entries::END_SESSIONS, &(vec![id], release)));
+    }
+
+    fn use_session(&mut self) {
+        let Some(id) = self.draw_session() else { return self.open() };
+        let Session { owner, next, .. } = self.sessions[&id];
+        let stamp =
+            if self.draws.chance(if owner.is_none() { 3 } else { 1 }, 4) { self.draw_stamp() } else { owner };
+        let has_command = self.steady.level() < LEASES || self.draws.chance(4, 5);
+        let number = match self.draws.below(4) {
+            0 if !has_command => Ticket::END,
+            0 if stamp == owner => next.saturating_sub(self.draws.below(5)),
+            _ => next,
+        };
+        let ticket = Ticket { session: id, number, oldest: if self.draws.chance(1, 10) { next } else { 0 } };
+        let command = if has_command { self.draw_command() } else { Bytes::new() };
+        let applied = self.apply(&stamped(stamp, Proposal::Once { ticket, command }.seal(self.time)));
+        let session = self.sessions.get_mut(&id).expect("the session was drawn");
+        session.check(self.time, &Use { ticket, stamp, has_command }, &applied, &mut self.marks);
+        session.is_ended |=
+            number == Ticket::END && applied != Applied::Expired && self.steady.level() >= SESSIONS_END;
+    }
+
+    fn query(&mut self) {
+        let replica = if self.draws.chance(1, 2) { &self.steady } else { &self.restored };
+        if replica.version() >= self.map_since {
+            self.keys.check_query(&mut self.draws, &replica.machine, &mut self.marks);
+        }
+        if replica.version() >= self.machine_since {
+            self.total.check_query(&mut self.draws, &replica.machine);
+        }
+    }
+
+    fn apply(&mut self, entry: &[u8]) -> Applied {
+        let after = self.index;
+        let watch = if self.draws_map() {
+            Query::Watch { range: keys::draw_range(&mut self.draws), after }.encode()
+        } else {
+            self.total.watch()
+        };
+        let watched = self.restored.machine.waits_for(&watch);
+        self.index = after.next();
+        let at = Position { index: self.index, term: Term::new(1) };
+        if self.narrates {
+            let head = entry[..entry.len().min(60)].escape_ascii();
+            println!("{} at {:?}, level {}: {head}", at.index, self.time.elapsed(), self.steady.level());
+        }
+        let result = self.steady.apply(at, entry);
+        assert!(
+            result == self.restored.apply(at, entry),
+            "the replicas apply entry {} differently",
+            at.index
+        );
+        let (applied, calls) = result;
+        assert!(applied != Applied::Malformed, "entry {} was not understood", at.index);
+        let has_steps = calls.len() > 1;
+        for call in calls {
+            self.check_call(entry, call);
+        }
+        if has_steps {
+            self.keys.check_watches(after, &self.steady.machine, &mut self.marks);
+        }
+        if let Some(prefix) = watched
+            && self.restored.machine.waits_for(&watch).is_none()
+            && let Some(changed) = self.restored.machine.changed_keys(after)
+        {
+            assert!(changed.iter().any(|key| key.starts_with(&prefix)), "entry {} wakes no watch", at.index);
+        }
+        applied
+    }
+
+    fn check_call(&mut self, entry: &[u8], call: Call) {
+        match call {
+            Call::Command { context, command, answer } if command.starts_with(&own_command(b"")) => {
+                self.total.check_command(&context, &command, &answer);
+            }
+            Call::Command { context, command, answer } => {
+                keys::check_growth(&command, &self.steady.machine);
+                self.keys.check_command(&context, &command, &answer);
+            }
+            Call::Ended(id) => {
+                if self.narrates {
+                    println!("  session {id} ends");
+                }
+                let ticket = rivven_cluster::session::command_in(entry).and_then(|(ticket, _)| ticket);
+                let is_asked = ticket.is_some_and(|it| it.session == id && it.number == Ticket::END);
+                let session = &self.sessions[&id];
+                assert!(
+                    is_asked || session.may_be_evicted || session.expires <= self.time,
+                    "session {id} ends early"
+                );
+                self.keys.end_session(self.index, id);
+            }
+        }
+    }
+
+    fn session(&mut self, id: LogIndex) -> &mut Session {
+        self.sessions.get_mut(&id).expect("the session was drawn")
+    }
+
+    fn draw_session(&mut self) -> Option<LogIndex> {
+        let needs_live = self.draws.chance(7, 8);
+        let sessions =
+            self.sessions.iter().filter(|(_, it)| !needs_live || (!it.is_ended && self.time < it.expires));
+        let recent: Vec<LogIndex> = sessions.rev().take(3).map(|(id, _)| *id).collect();
+        (!recent.is_empty()).then(|| *pick(&mut self.draws, &recent))
+    }
+
+    fn draw_stamp(&mut self) -> Option<Stamp> {
+        let name = *pick(&mut self.draws, &["a.client", "b.client", "c.operator", "client", "operator"]);
+        let stamp =
+            Stamp { caller: name.parse().expect("a principal"), is_restricted: name.ends_with(".client") };
+        (self.steady.level() >= ACCESS_CONTROL && self.draws.chance(2, 3)).then_some(stamp)
+    }
+
+    fn draw_command(&mut self) -> Bytes {
+        if self.draws_map() {
+            self.keys.draw_command(&mut self.draws)
+        } else {
+            typed::draw_command(&mut self.draws)
+        }
+    }
+
+    /// Draws whether a request is for the key-value store or for the typed state machine.
+    fn draws_map(&mut self) -> bool {
+        let version = self.steady.version();
+        version < self.machine_since || (version >= self.map_since && self.draws.chance(4, 5))
+    }
+}
