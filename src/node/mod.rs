@@ -299,7 +299,7 @@ impl<S: StateMachine> Node<S> {
         if let Some(replicas) = self.replicas() {
             replicas.assert_invariants();
         }
-        let under_way = self.state.proposals.under_way().saturating_sub(self.cx.access.pending.len());
+        let under_way = self.state.proposals.under_way().saturating_sub(self.cx.access.under_way());
         // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
         assert!(
             under_way.saturating_sub(1) <= self.cx.config.limits.proposals_max,

@@ -16,8 +16,8 @@ use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Node, Rejection, Reply};
 use crate::raft::{self, Persist};
 
-/// Maximum number of changes that are appended and not applied. They do not count as proposals, so that no client can
-/// hold up its own revocation.
+/// Maximum number of changes and ends of sessions that are appended and not applied. They do not count as proposals, so
+/// that no client can hold up its own revocation.
 const PENDING_MAX: usize = 64;
 /// Maximum number of topics that one line of the audit log names.
 const TOPIC_NAMES_MAX: usize = 64;
@@ -80,7 +80,12 @@ impl<S: StateMachine> Node<S> {
             return self.cx.reply(id, reply);
         }
         let command = ControlEntry::EndSessions(termination).seal(self.cx.cluster_time());
+        let before = self.cx.last_index();
         self.cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+        let last = self.cx.last_index();
+        if last > before {
+            self.cx.access.note_termination(last);
+        }
     }
 
     /// Checks that this node can append an entry that needs a feature level.
@@ -92,7 +97,7 @@ impl<S: StateMachine> Node<S> {
         let has_level =
             cx.metadata().feature_level() >= level || (level == ACCESS_CONTROL && cx.has_access_control());
         let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
-        let is_busy = cx.access.pending.len() >= PENDING_MAX || self.state.leaving.is_closed();
+        let is_busy = cx.access.under_way() >= PENDING_MAX || self.state.leaving.is_closed();
         if is_busy || (may_be_behind && !has_level) {
             return Err(cx.reject(Rejection::Busy));
         }

@@ -191,7 +191,8 @@ impl<S: StateMachine> Node<S> {
             }
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
-            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) | ControlEntry::EndSessions(_) => {}
+            ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
+            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) => {}
         }
     }
 

@@ -5,7 +5,7 @@
 
 mod seen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) revision: u64,
     /// Changes that are not applied yet.
     pub(in crate::node) pending: BTreeMap<LogIndex, Change>,
+    /// Ends of sessions that this node has appended, and that are not applied yet.
+    pub(in crate::node) terminations: BTreeSet<LogIndex>,
     /// An index after which the log activates no version of the state machine.
     pub(in crate::node) activation: LogIndex,
     /// Whether the log has had an entry that needs access control, whose feature level is therefore committed.
@@ -58,6 +60,21 @@ impl LoggedPolicy {
         }
     }
 
+    /// Notes that this leader has appended an operator's end of sessions.
+    pub(in crate::node) fn note_termination(&mut self, index: LogIndex) {
+        self.terminations.insert(index);
+    }
+
+    /// Returns the number of changes and ends of sessions that are not applied yet.
+    pub(in crate::node) fn under_way(&self) -> usize {
+        self.pending.len() + self.terminations.len()
+    }
+
+    /// Notes that the end of sessions at an index is applied.
+    pub(in crate::node) fn termination_applied(&mut self, index: LogIndex) {
+        self.terminations.remove(&index);
+    }
+
     /// Notes that the change at an index is applied.
     pub(in crate::node) fn applied(&mut self, index: LogIndex) {
         self.pending.remove(&index);
@@ -67,6 +84,7 @@ impl LoggedPolicy {
     /// Forgets the changes from an index on, which the log has lost.
     pub(in crate::node) fn truncate(&mut self, applied: &Policy, from: LogIndex) {
         self.activation = self.activation.min(LogIndex::new(from.value().saturating_sub(1)));
+        self.terminations.retain(|index| *index < from);
         if !self.pending.split_off(&from).is_empty() {
             self.begin_with(applied, LogIndex::default());
         }
@@ -75,6 +93,7 @@ impl LoggedPolicy {
     /// Starts again from the policy at an applied index.
     pub(in crate::node) fn begin_with(&mut self, applied: &Policy, at: LogIndex) {
         self.pending = self.pending.split_off(&at.next());
+        self.terminations.retain(|index| *index > at);
         self.policy = applied.clone();
         self.revision += 1;
         for change in self.pending.values() {

@@ -11,9 +11,12 @@ use crate::application::access::{
 };
 use crate::application::kv::{Command, KeyValue};
 use crate::application::state_machine::{Context, QueryContext, RestoreError, StateMachine};
+use crate::base::id::RequestId;
 use crate::base::machine::Machine as _;
-use crate::cluster_state::session::{Proposal, Ticket};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Proposal, Release, Termination, Ticket};
 use crate::node::protocol::request::NodeRequest;
+use crate::node::tests as single;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Input, Limits, Message, Rejection, Reply, Request};
 
@@ -290,4 +293,30 @@ fn a_state_machine_learns_the_caller_and_has_its_own_rules() {
     assert!(answer_to(once(2, "bank/1")).contains("may not write custom"));
     assert!(answer_to(Request::Query { query: "bank/1".into() }).contains("may not read custom"));
     assert!(answer_to(once(3, "x")).contains("the authorizer of the state machine panicked"));
+}
+
+#[test]
+fn ends_of_sessions_beyond_the_limit_are_rejected_as_busy() {
+    let mut node = single::elected(single::start(single::formed_at(6), Instant::ORIGIN));
+    for number in 1..=65 {
+        let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
+        let request = NodeRequest::EndSessions(termination).into();
+        node.handle(
+            node.cx.now,
+            Input::Request { id: RequestId::new(number), from: Caller::Operator, request },
+        );
+    }
+    assert_eq!(single::replies(single::settle(&mut node)), [(65, Reply::Rejected(Rejection::Busy))]);
+    node.assert_invariants();
+}
+
+#[test]
+fn applied_end_of_sessions_no_longer_counts_towards_the_limit() {
+    let mut cluster = Cluster::<KeyValue>::new(1, Limits::default(), ());
+    cluster.start_with(cluster.config(1), KeyValue::default()).unwrap();
+    cluster.pass(20 * SECOND);
+    let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
+    let reply = ask(&mut cluster, 1, "operator", NodeRequest::EndSessions(termination));
+    assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    assert_eq!(cluster.nodes[&1].cx.access.under_way(), 0);
 }
