@@ -56,12 +56,16 @@ impl Control {
     ) -> Option<Registration> {
         let metadata = cx.cluster_state.metadata();
         let new = &beat.registration;
-        let is_sound = new.weight > 0 && new.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
-        if let (true, Some(controller)) = (new.node == from && is_sound, &mut self.controller) {
+        if new.node != from || new.rack.as_ref().is_some_and(|rack| rack.len() > RACK_BYTES_MAX) {
+            return None;
+        }
+        if new.weight > 0
+            && let Some(controller) = &mut self.controller
+        {
             controller.hear(cx.now, beat, metadata);
             return None;
         }
-        (new.node == from && cx.leads()).then_some(beat.registration)
+        cx.leads().then_some(beat.registration)
     }
 
     /// Appends the ISR changes that a leader of partitions proposes.

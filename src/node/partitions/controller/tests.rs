@@ -11,7 +11,7 @@ use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::ClusterTime;
 use crate::cluster_state::session::Proposal;
-use crate::node::tests::{config, elected, formed, id, replies, settle};
+use crate::node::tests::{config, elected, formed, id, leader, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Partitioning, Request};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Outcome, Refusal, TopicSpec};
@@ -91,4 +91,16 @@ fn metadata_command_that_drops_a_required_copy_is_never_appended() {
     let target = vec![id(2), id(1)];
     let (told, appended) = order(Command::StartReassignment { partition: PLACE, epoch, target });
     assert_eq!((told.len(), appended), (0, 1));
+}
+
+#[test]
+fn leader_without_partitioning_ignores_a_heartbeat_with_an_overlong_rack() {
+    let mut node = leader();
+    for (length, is_passed_on) in [(RACK_BYTES_MAX, true), (RACK_BYTES_MAX + 1, false)] {
+        let mut registration =
+            Registration::new(id(2), Token::default(), BootId::new(1), "node2:9093".parse().unwrap());
+        registration.rack = Some("r".repeat(length));
+        let beat = Heartbeat { registration, applied: LogIndex::default(), is_leaving: false };
+        assert_eq!(node.state.control.handle_heartbeat(&mut node.cx, id(2), beat).is_some(), is_passed_on);
+    }
 }
