@@ -255,9 +255,8 @@ impl<S: StateMachine> Node<S> {
                 return Err(outdated.into());
             }
             node.start_raft(found)?;
-            if let Some(raft) = &mut node.cx.raft {
-                raft.keep_earlier_promises();
-            }
+            let raft = node.cx.raft.as_mut().expect("Raft has just started");
+            raft.keep_earlier_promises();
         }
         node.check_database(is_alone)?;
         node.read_first_deadline()?;
@@ -311,11 +310,10 @@ impl<S: StateMachine> Node<S> {
         self.host.forget_initial_state();
         self.cx.access.read(&recovered.entries);
         self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
-        let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
-        *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
-        if self.cx.is_offloaded
-            && let Some(raft) = &mut self.cx.raft
-        {
+        let Context { config, boot, seed, now, raft, is_offloaded, .. } = &mut self.cx;
+        let raft =
+            raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
+        if *is_offloaded {
             raft.let_caller_read();
         }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));

@@ -156,7 +156,7 @@ impl ReplicaHost {
         };
         *settled += replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled);
         let mut has_news = false;
-        while let Some(action) = self.replicas.as_mut().and_then(Replicas::poll_action) {
+        while let Some(action) = replicas.poll_action() {
             let wanted = match action {
                 Action::Send { to, traffic } => {
                     cx.send_to(to, PeerMessage::Replicas(traffic));
@@ -177,9 +177,7 @@ impl ReplicaHost {
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
-        if let Some(replicas) = &mut self.replicas {
-            answer_exchanges(cx, replicas, &mut self.readers);
-        }
+        answer_exchanges(cx, replicas, &mut self.readers);
         has_news
     }
 

@@ -86,7 +86,7 @@ impl Forwards {
         leader: NodeId,
         submitted: Submitted,
     ) {
-        let Some(SoftState { term, .. }) = cx.standing() else { return };
+        let SoftState { term, .. } = cx.standing().expect("only Raft knows a leader");
         cx.stats.forwarded += 1;
         self.last_call += 1;
         let number = self.last_call;
@@ -127,9 +127,7 @@ impl Forwards {
             bytes += length;
             proposals.push((call, submitted));
         }
-        if !proposals.is_empty() {
-            cx.send_to(leader, PeerMessage::Forwards { term, proposals });
-        }
+        cx.send_to(leader, PeerMessage::Forwards { term, proposals });
     }
 
     /// Passes the leader's answer to the caller that waits for it.
@@ -178,7 +176,7 @@ impl Part for Forwards {
     /// Answers forwarded proposals that have timed out: their outcome is unknown.
     fn handle_timeout(&mut self, cx: &mut Context) {
         while self.deadline(cx).is_some_and(|until| until <= cx.now) {
-            let Some((_, (id, ..))) = self.sent.pop_first() else { return };
+            let (_, (id, ..)) = self.sent.pop_first().expect("a request has this deadline");
             reply_unknown(cx, id);
         }
     }

@@ -39,9 +39,8 @@ impl<S: StateMachine> Node<S> {
         }
         self.note_progress(before);
         self.state.snapshots.forget_refusal();
-        if let Some(raft) = &mut self.cx.raft {
-            raft.postpone(entries);
-        }
+        let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
+        raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
         self.state.reads.serve(&mut self.cx);
         self.consider_snapshot();

@@ -169,9 +169,8 @@ impl<S: StateMachine> Node<S> {
         let ((from, term), mut admitted) = self.admit_received((*from, *term), snapshot);
         let snapshot = snapshot.clone();
         if admitted == Err(Refusal::SnapshotBehind) && self.cx.skips_to(snapshot.at.index) {
-            if let Some(raft) = &mut self.cx.raft {
-                raft.commit_snapshot(snapshot.at);
-            }
+            let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
+            raft.commit_snapshot(snapshot.at);
             if !self.has_durable_entry(snapshot.at) {
                 return false;
             }

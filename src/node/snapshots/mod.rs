@@ -209,7 +209,7 @@ impl Snapshots {
 
     /// Begins a snapshot of a copy of the current state.
     pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
-        let Some(raft) = &cx.raft else { return };
+        let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.waits_until = None;
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));

@@ -64,6 +64,36 @@ struct Outgoing {
     asks_at: Option<Instant>,
 }
 
+impl Outgoing {
+    /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
+    fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
+        let [limit, piece] = [self.window.limit(), self.window.piece()].map(to_u64);
+        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
+        let window = self.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
+        while self.sent < self.meta.length.min(window) || self.meta.length == 0 {
+            let offset = self.sent;
+            let end = self.meta.length.min(offset + part_bytes);
+            let bytes = self.state.slice(to_usize(offset)..to_usize(end));
+            let meta = self.meta.clone();
+            cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
+            self.sent = end;
+            if end == offset {
+                break;
+            }
+        }
+    }
+
+    /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
+    fn probe(&mut self, cx: &mut Context, to: NodeId) {
+        self.is_probing = true;
+        let (meta, offset) = (self.meta.clone(), self.meta.length);
+        cx.send_to(
+            to,
+            PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes: Bytes::new() }),
+        );
+    }
+}
+
 /// Snapshot that is being received.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Incoming {
@@ -189,7 +219,7 @@ impl Transfers {
         let state = snapshot.state.clone();
         let again_at = cx.now + transfer_patience(cx);
         let (window, is_probing) = (Window::default(), false);
-        let outgoing = Outgoing {
+        let mut outgoing = Outgoing {
             meta,
             state,
             acknowledged: 0,
@@ -200,31 +230,11 @@ impl Transfers {
             is_probing,
             asks_at: None,
         };
+        outgoing.send_parts(cx, to);
         if let Some(earlier) = self.outgoing.insert(to, outgoing) {
             discard_outgoing(cx, earlier);
         }
         cx.stats.snapshots_sent += 1;
-        self.send_parts(cx, to);
-    }
-
-    /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
-    fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
-        let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
-        let [limit, piece] = [outgoing.window.limit(), outgoing.window.piece()].map(to_u64);
-        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
-        let window = outgoing.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
-        let is_first = |outgoing: &Outgoing| outgoing.meta.length == 0 && outgoing.sent == 0;
-        while outgoing.sent < outgoing.meta.length.min(window) || is_first(outgoing) {
-            let offset = outgoing.sent;
-            let end = outgoing.meta.length.min(offset + part_bytes);
-            let bytes = outgoing.state.slice(to_usize(offset)..to_usize(end));
-            let meta = outgoing.meta.clone();
-            cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
-            outgoing.sent = end;
-            if end == offset {
-                break;
-            }
-        }
     }
 
     pub(in crate::node) fn handle_message(
@@ -282,31 +292,19 @@ impl Transfers {
             outgoing.again_at = again_at;
             outgoing.retries = 0;
         }
-        self.send_parts(cx, from);
+        outgoing.send_parts(cx, from);
     }
 
     fn end_transfer(&mut self, cx: &mut Context, to: NodeId, arrived: bool) {
-        if let Some(outgoing) = self.outgoing.remove(&to) {
-            discard_outgoing(cx, outgoing);
-            cx.handle_raft(raft::Input::SnapshotSent { to, arrived });
-        }
+        let outgoing = self.outgoing.remove(&to).expect("the caller has found the transfer");
+        discard_outgoing(cx, outgoing);
+        cx.handle_raft(raft::Input::SnapshotSent { to, arrived });
     }
 
     fn discard_incoming(&mut self, cx: &mut Context) {
         if let Some(incoming) = self.incoming.take() {
             cx.discard(incoming.state.length, incoming.state);
         }
-    }
-
-    /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
-    fn probe(&mut self, cx: &mut Context, to: NodeId) {
-        let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
-        outgoing.is_probing = true;
-        let (meta, offset) = (outgoing.meta.clone(), outgoing.meta.length);
-        cx.send_to(
-            to,
-            PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes: Bytes::new() }),
-        );
     }
 
     fn part_arrives(
@@ -412,26 +410,24 @@ impl Part for Transfers {
     /// Sends a probe to each silent follower, or gives its transfer up after too many.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let (now, again_at) = (cx.now, cx.now + transfer_patience(cx));
-        let is_due = |(node, outgoing): (&NodeId, &mut Outgoing)| {
-            outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
-        };
-        let asked: Vec<NodeId> = self.outgoing.iter_mut().filter_map(is_due).collect();
-        for node in asked {
-            self.probe(cx, node);
+        for (node, outgoing) in &mut self.outgoing {
+            if outgoing.asks_at.take_if(|at| *at <= now).is_some() {
+                outgoing.probe(cx, *node);
+            }
         }
         let late: Vec<NodeId> = (self.outgoing.iter())
             .filter(|(_, outgoing)| outgoing.again_at <= now)
             .map(|(node, _)| *node)
             .collect();
         for node in late {
-            let Some(outgoing) = self.outgoing.get_mut(&node) else { continue };
+            let outgoing = self.outgoing.get_mut(&node).expect("only its own turn ends a transfer");
             if outgoing.retries >= RETRIES_MAX {
                 self.end_transfer(cx, node, false);
                 continue;
             }
             outgoing.retries += 1;
             outgoing.again_at = again_at;
-            self.probe(cx, node);
+            outgoing.probe(cx, node);
         }
     }
 

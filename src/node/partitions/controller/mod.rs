@@ -126,9 +126,8 @@ impl Control {
 
     /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
     pub(in crate::node) fn plan_found(&mut self, job: JobId, changes: Vec<Change>) {
-        let is_awaited = self.search.take_if(|search| *search == job).is_some();
-        if is_awaited && let Some(controller) = &mut self.controller {
-            controller.found(changes);
+        if self.search.take_if(|search| *search == job).is_some() {
+            self.controller.as_mut().expect("a search ends with its controller").found(changes);
         }
     }
 }
@@ -140,10 +139,10 @@ impl Part for Control {
 
     /// Controller -> raft: compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
+        let Some(controller) = &mut self.controller else { return };
         if self.reviews_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        let Some(mut controller) = self.controller.take() else { return };
         controller.keep_waiting(cx.now, cx.applied);
         controller.set_superseded(superseded(cx));
         controller.set_speeds(cx.now, &|node| speed(cx, node));
@@ -153,7 +152,6 @@ impl Part for Control {
         if controller.wants_search() {
             self.search.get_or_insert(JobId::at(cx.now));
         }
-        self.controller = Some(controller);
         if review.is_braking && !self.is_braking {
             cx.event(Event::ManySeemGone);
         }
@@ -161,10 +159,7 @@ impl Part for Control {
         for command in review.commands {
             cx.propose_metadata(command);
         }
-        let last = cx.indexes().map(|indexes| indexes.last);
-        if let Some((controller, last)) = self.controller.as_mut().zip(last) {
-            controller.note_appended(last);
-        }
+        controller.note_appended(cx.last_index());
     }
 
     /// Starts the controller when this node becomes the leader, and stops it when another node does.

@@ -239,9 +239,9 @@ impl<S: StateMachine> Node<S> {
         self.send_answer(id, reply);
     }
 
-    fn entries(&mut self, from: LogIndex, limit: u32) -> Reply {
+    fn entries(&self, from: LogIndex, limit: u32) -> Reply {
         let limit = to_usize(limit);
-        let Some(raft) = &self.cx.raft else { return self.cx.reject(Rejection::NotFormed) };
+        let raft = self.cx.raft.as_ref().expect("the request is not admitted before Raft starts");
         // At least one entry is returned, or a reader would never get past a large one.
         let entries = raft.committed_entries_within(from, limit, self.cx.config.limits.entries_bytes_max);
         Reply::Entries(entries)
