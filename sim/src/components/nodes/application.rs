@@ -1,0 +1,112 @@
+//! A key-value map that reports the commands that it applies, and uses a drawn part of the optional methods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules};
+use rivven_cluster::{KeyValue, StateMachine};
+
+/// A query on which the state machine panics.
+pub(super) const PANICKING_QUERY: &[u8] = b"panic";
+/// A command whose answer has a mebibyte.
+pub(super) const VERBOSE_COMMAND: &[u8] = b"verbose";
+
+/// The indexes at which any node has applied each command.
+pub(super) type Applied = Arc<Mutex<BTreeMap<Bytes, BTreeSet<LogIndex>>>>;
+
+/// The differences from a plain [`KeyValue`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Behavior {
+    pub(super) is_offloaded: bool,
+    pub(super) freezes_queries: bool,
+    pub(super) declines_exchange: bool,
+}
+
+pub(super) struct Application {
+    map: KeyValue,
+    behavior: Behavior,
+    applied: Applied,
+}
+
+impl Application {
+    pub(super) fn new(behavior: Behavior, applied: Applied) -> Application {
+        Application { map: KeyValue::default(), behavior, applied }
+    }
+}
+
+impl StateMachine for Application {
+    fn rules(&self) -> Rules {
+        self.map.rules()
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        if command == VERBOSE_COMMAND {
+            return vec![0; 1 << 20].into();
+        }
+        let mut applied = self.applied.lock().expect("no command panics");
+        applied.entry(Bytes::copy_from_slice(command)).or_default().insert(context.index);
+        self.map.apply_in(context, command)
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.map.session_ended(context, session);
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        self.map.grows(command)
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        if query == PANICKING_QUERY {
+            std::panic::resume_unwind(Box::new("the query asks for a panic"));
+        }
+        self.map.query(query)
+    }
+
+    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
+        self.map.query_again(query, seen)
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        let answer = self.behavior.freezes_queries.then(|| self.query_in(context, query))?;
+        Some(Frozen::new(move || answer))
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        self.map.waits_for(query)
+    }
+
+    fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        self.map.changed_keys(after)
+    }
+
+    fn runs_inline(&self) -> bool {
+        !self.behavior.is_offloaded
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.map.snapshot()
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        self.map.is_larger_than(bytes)
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        self.map.decoder()
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        !self.behavior.declines_exchange && self.map.exchange(decoded)
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.map.restore(snapshot)
+    }
+}

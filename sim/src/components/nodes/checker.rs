@@ -1,0 +1,160 @@
+//! The rules for the replies and the messages of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, RequestId};
+use rivven_cluster::node::{CallId, Event, Message, OpaqueReply, Rejection, Reply, SnapshotMessage};
+use rivven_cluster::time::Instant;
+
+use super::application::Applied;
+use super::envelope::ExportResult;
+use super::marks::Mark;
+use super::settings::id;
+use crate::components::Counts;
+
+/// Maximum number of exports of a node, and the time for which an idle one keeps its place.
+const EXPORTS_MAX: usize = 4;
+const EXPORT_IDLE_MIN: Duration = Duration::from_secs(10);
+
+/// What the reply to a request must be. A node may reject any request.
+#[derive(Clone, Debug)]
+pub(super) enum Expected {
+    Anything,
+    Rejection,
+    Answer(Bytes),
+    /// The true outcome of this command, which no other request has.
+    Outcome(Bytes),
+    /// An answer about the export with this key.
+    Export(u64),
+}
+
+#[derive(Default)]
+pub(super) struct Checker {
+    pub(super) narrates: bool,
+    pub(super) marks: Counts,
+    pub(super) applied: Applied,
+    pub(super) sessions: Vec<LogIndex>,
+    /// Number of requests that have succeeded.
+    pub(super) answered: usize,
+    /// The requests without a reply, by node.
+    pub(super) pending: BTreeMap<(u64, RequestId), Expected>,
+    lies: bool,
+    outcomes: Vec<(Bytes, Reply)>,
+    /// For each node, the exports that it certainly had, with the time at which each one began.
+    exports: BTreeMap<u64, BTreeMap<u64, Instant>>,
+    /// The forwarded proposals that a leader has accepted or rejected.
+    decided: BTreeSet<CallId>,
+    snapshot_lengths: BTreeMap<LogIndex, u64>,
+}
+
+impl Checker {
+    pub(super) fn new(lies: bool) -> Checker {
+        Checker { lies, ..Checker::default() }
+    }
+
+    pub(super) fn expect(&mut self, node: u64, request: RequestId, expected: Expected) {
+        self.pending.insert((node, request), expected);
+    }
+
+    /// Forgets what has ended with the process of a node.
+    pub(super) fn forget(&mut self, node: u64) {
+        self.pending.retain(|(asked, _), _| *asked != node);
+        self.exports.remove(&node);
+    }
+
+    pub(super) fn check_reply(&mut self, now: Instant, node: u64, request: RequestId, reply: OpaqueReply) {
+        let decoded = OpaqueReply::decode(&reply.encode()).expect("a client can decode each reply");
+        let reply = Reply::from(reply);
+        // A status omits the counters that earlier releases do not know.
+        assert!(
+            matches!(reply, Reply::Status(_)) || reply == decoded.into(),
+            "{reply:?} changes on the wire"
+        );
+        if self.narrates {
+            println!("{now} node {node} replies to {request}: {:.200}", format!("{reply:?}"));
+        }
+        self.note_reply(&reply);
+        match (self.pending.remove(&(node, request)).expect("a request has only one reply"), reply) {
+            (Expected::Outcome(command), reply) => self.outcomes.push((command, reply)),
+            (Expected::Export(key), reply) => self.check_export(now, node, key, &reply),
+            (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
+            (Expected::Answer(expected), Reply::Answer { answer, .. }) if answer == expected => {}
+            (expected, reply) => panic!("the reply to request {request} is {reply:?}, not {expected:?}"),
+        }
+    }
+
+    fn note_reply(&mut self, reply: &Reply) {
+        if let Reply::Opened { session } = reply {
+            self.sessions.push(*session);
+        }
+        let has_succeeded = matches!(
+            reply,
+            Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
+        );
+        self.answered += usize::from(has_succeeded);
+        self.marks.add(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)).into());
+        self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
+    }
+
+    fn check_export(&mut self, now: Instant, node: u64, key: u64, reply: &Reply) {
+        let exports = self.exports.entry(node).or_default();
+        exports.retain(|other, began| *other != key && now < *began + EXPORT_IDLE_MIN);
+        let Reply::Answer { answer, .. } = reply else { return };
+        let result = ExportResult::decode(answer);
+        if result == ExportResult::Opened {
+            exports.insert(key, now);
+            assert!(exports.len() <= EXPORTS_MAX, "node {node} has too many exports");
+        }
+        self.marks.add(Mark::Exported, (result == ExportResult::Fragment).into());
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages have no rule")]
+    pub(super) fn check_message(&mut self, node: u64, message: &Message) {
+        match message {
+            _ if self.lies => {}
+            Message::Forwarded { call, reply } if call.node != id(node) && **reply != Reply::Unknown => {
+                assert!(self.decided.insert(*call), "node {node} handles {call:?} twice");
+            }
+            Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {
+                let length = self.snapshot_lengths.entry(parcel.at.index).or_default();
+                *length = parcel.length.max(*length);
+            }
+            Message::Transfer(SnapshotMessage::Received { at, until, is_done, .. }) => {
+                assert!(
+                    *until <= self.snapshot_lengths[&at.index],
+                    "node {node} accepts bytes beyond a snapshot"
+                );
+                self.marks.add(Mark::Transferred, (*is_done && *until > 0).into());
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn note_event(&mut self, event: &Event) {
+        if self.narrates {
+            println!("{event:?}");
+        }
+        let is_unreadable = matches!(event, Event::SnapshotUnreadable { .. });
+        assert!(self.lies || !is_unreadable, "a corrupt snapshot has reached the state machine");
+        self.marks.add(Mark::Repaired, matches!(event, Event::RecordsRepaired { .. }).into());
+    }
+
+    /// Checks that each command was applied at most once, and as its reply says.
+    pub(super) fn check_outcomes(&mut self) {
+        let mut applied = self.applied.lock().expect("no command panics");
+        for (command, reply) in &self.outcomes {
+            let indexes = applied.remove(command).unwrap_or_default();
+            let most = usize::from(!matches!(reply, Reply::Rejected(_)));
+            assert!(indexes.len() <= most, "{command:?} is applied at {indexes:?} despite {reply:?}");
+            if let Reply::Done { at, .. } = reply {
+                assert!(
+                    indexes.contains(&at.index),
+                    "{command:?} is acknowledged at {at:?}, but not applied there"
+                );
+                self.marks.add(Mark::Acknowledged, 1);
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! A store in memory that can fail, be full, and report damage.
+
+use rivven_cluster::id::PartitionId;
+use rivven_cluster::node::{Durable, MemoryStorage, Storage, StorageError, WriteBatch};
+use rivven_cluster::partition::log::{Read, Room};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Scrubbed, Upkeep, UpkeepResult};
+use rivven_cluster::raft::Snapshot;
+
+#[derive(Default)]
+pub(super) struct Disk {
+    memory: MemoryStorage,
+    /// Whether every operation fails.
+    pub(super) is_failing: bool,
+    /// Whether snapshots have no room.
+    pub(super) is_full: bool,
+    /// Whether an operation has failed since the last start.
+    pub(super) has_failed: bool,
+    /// Whether a repair has brought other records than those that were written.
+    pub(super) has_wrong_copy: bool,
+    /// Partitions that are unreadable until their next repair.
+    pub(super) unreadable: Vec<PartitionId>,
+    /// Result of the next step of the scrub.
+    pub(super) findings: Scrubbed,
+}
+
+impl Disk {
+    fn fail_if(&mut self, fails: bool) -> Result<(), StorageError> {
+        self.has_failed |= fails;
+        if fails { Err(failure()) } else { Ok(()) }
+    }
+}
+
+impl Storage for Disk {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        self.has_failed = false;
+        let mut durable = self.memory.recover()?;
+        durable.logs = durable.logs.with_room(Room { lacks_snapshot: self.is_full, ..Room::default() });
+        Ok(durable)
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.fail_if(self.is_failing)?;
+        self.memory.write(batch)
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        if self.is_failing || self.unreadable.contains(&read.partition) {
+            return Err(failure());
+        }
+        self.memory.read(read)
+    }
+
+    fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.fail_if(self.is_failing || self.is_full)
+    }
+
+    fn regains_room(&mut self) -> bool {
+        !self.is_full
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        let Upkeep::Repair { partition, batches } = task else {
+            self.findings.ends_pass = true;
+            return Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.findings)));
+        };
+        for batch in batches {
+            let read = Read { partition: *partition, from: batch.first, until: batch.end(), bytes: 0 };
+            self.has_wrong_copy |= self.memory.read(&read)?.first().is_some_and(|written| written != batch);
+        }
+        let was_unreadable = self.unreadable.contains(partition);
+        self.unreadable.retain(|other| other != partition);
+        Ok(UpkeepResult::Repaired(was_unreadable.into()))
+    }
+}
+
+fn failure() -> StorageError {
+    StorageError::Failed { place: "the disk".to_owned(), reason: "a simulated fault".to_owned() }
+}

@@ -1,0 +1,62 @@
+//! A mirror of the wire format of the requests that a node answers itself.
+
+use bytes::Bytes;
+use rivven_cluster::access::Revocation;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::Request;
+use rivven_cluster::wire::codec;
+use serde::{Deserialize, Serialize};
+
+const MARK: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+
+/// Tags of requests.
+pub(super) const HEALTH: u8 = 0;
+pub(super) const ROOM_IS_BACK: u8 = 3;
+pub(super) const AWAIT_APPLIED: u8 = 7;
+pub(super) const EXPORT: u8 = 11;
+pub(super) const CHANGE_POLICY: u8 = 16;
+pub(super) const END_SESSIONS: u8 = 24;
+pub(super) const ACCESS: u8 = 25;
+pub(super) const UNKNOWN: u8 = 99;
+pub(super) const READ_EXCHANGE: u8 = 251;
+pub(super) const WRITE_EXCHANGE: u8 = 252;
+
+/// Tags of the queries after [`ACCESS`], and of their answers.
+pub(super) const OWN_GRANTS: u8 = 0;
+pub(super) const HAS_SEEN: u8 = 2;
+
+#[derive(Clone, Copy, Serialize)]
+pub(super) enum ExportRequest {
+    Begin { includes: LogIndex },
+    Read(u64),
+    End,
+}
+
+/// The kind of an answer about an export.
+#[derive(Deserialize, PartialEq)]
+pub(super) enum ExportResult {
+    Opened,
+    Fragment,
+    Complete,
+    Released,
+}
+
+impl ExportResult {
+    pub(super) fn decode(answer: &[u8]) -> ExportResult {
+        let decoded = codec::decode_prefix::<([u8; 3], u64, ExportResult)>(&answer[MARK.len()..]);
+        let ((_header, _key, result), _) = decoded.expect("the export of a state in memory does not fail");
+        result
+    }
+}
+
+pub(super) fn has_seen(subject: &Revocation) -> Request {
+    request(ACCESS, &(HAS_SEEN, subject))
+}
+
+pub(super) fn request(tag: u8, fields: &impl Serialize) -> Request {
+    Request::QueryStale { query: encode(tag, fields) }
+}
+
+pub(super) fn encode(tag: u8, fields: &impl Serialize) -> Bytes {
+    [MARK, &[tag], &codec::encode(fields)].concat().into()
+}

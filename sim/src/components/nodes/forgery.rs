@@ -1,0 +1,113 @@
+//! Variants of genuine messages that a node can recognize as invalid or repeated, so that all rules still hold.
+
+use bytes::Bytes;
+use rivven_cluster::id::{BootId, LeaderEpoch, NodeEpoch, Offset, PartitionId, Term, TopicId};
+use rivven_cluster::node::{CallId, Message, Reply, SnapshotMessage};
+use rivven_cluster::partition::replica::io::{Batch, Fetch};
+use rivven_cluster::partition::replicas::io::Message as Records;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::session::Proposal;
+
+use super::settings::{STRANGER, id, pick};
+
+/// Leader epoch that marks the messages of a repair.
+const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+/// The kind of mutation that moves a part of a snapshot to many offsets.
+const SCATTERED: u64 = 2;
+/// Maximum length of the name of a rack.
+pub(super) const RACK_BYTES_MAX: usize = 255;
+
+/// Returns the variants of a message that arrive before it.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are only repeated")]
+pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
+    match &mut message {
+        Message::Transfer(transfer) => {
+            let kind = draws.below(60);
+            let count = if kind == SCATTERED { 50 } else { 1 };
+            return (0..count)
+                .map(|_| Message::Transfer(mutate_transfer(draws, kind, transfer.clone())))
+                .collect();
+        }
+        Message::Beat(beat) if draws.chance(1, 2) => beat.registration.node = id(STRANGER),
+        Message::Beat(beat) => beat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
+        Message::Alterations(all) if draws.chance(1, 2) => *all = vec![all[0].clone(); 50],
+        Message::Alterations(all) => all[0].leader = id(STRANGER),
+        Message::Forwards { wanted, .. } if wanted[0].0.number == 0 => {
+            wanted[0].1 = Proposal::Command("no sender".into())
+        }
+        Message::Forward { call, proposal, .. } if call.boot == BootId::new(1) => {
+            // This copy is of an earlier process, and may come before or after the first call of the present one.
+            call.boot = BootId::default();
+            *proposal = Proposal::Command(Bytes::new());
+        }
+        Message::Forwarded { call, reply } => {
+            call.node = id(from);
+            **reply = Reply::Expired;
+        }
+        Message::Records(Records::Fetched(deliveries)) => {
+            for delivery in
+                deliveries.iter_mut().filter(|delivery| delivery.fetched.fetch.leader_epoch == REPAIR)
+            {
+                delivery.fetched.fetch.at = delivery.fetched.fetch.at.plus(draws.below(2));
+                mutate_copy(draws, &mut delivery.records);
+            }
+        }
+        Message::ReadIndex(_) => return vec![message; 4],
+        _ => {}
+    }
+    vec![message]
+}
+
+fn mutate_transfer(draws: &mut Stream, kind: u64, mut message: SnapshotMessage) -> SnapshotMessage {
+    match &mut message {
+        SnapshotMessage::Part { parcel, offset, bytes } => match kind {
+            0 => parcel.length = u64::MAX,
+            1 => *bytes = flip_bit(draws, bytes),
+            SCATTERED => *offset = draws.below(parcel.length + 1),
+            3..=40 => *offset = pick(draws, &[parcel.length, u64::MAX]),
+            41 => *bytes = bytes.slice(..bytes.len() / 2),
+            _ => bytes.clear(),
+        },
+        SnapshotMessage::Received { until, .. } => *until = u64::MAX - draws.below(2),
+    }
+    message
+}
+
+fn mutate_copy(draws: &mut Stream, batches: &mut Vec<Batch>) {
+    let Some(batch) = batches.first_mut() else { return };
+    match draws.below(6) {
+        0 => batch.records = flip_bit(draws, &batch.records),
+        1 => batch.first = Offset::new(u64::MAX),
+        2 => batch.count = 0,
+        3 => batch.count = u32::MAX,
+        4 => batch.epoch = batch.epoch.next(),
+        _ => batches.extend_from_within(..),
+    }
+}
+
+fn flip_bit(draws: &mut Stream, bytes: &[u8]) -> Bytes {
+    let mut bytes = bytes.to_vec();
+    if let Some(last) = bytes.last_mut() {
+        *last ^= 1 << draws.below(8);
+    }
+    bytes.into()
+}
+
+/// Returns a fetch or a repair request for a partition that does not exist.
+pub(super) fn stray_fetch(draws: &mut Stream) -> Message {
+    let fetch = Fetch {
+        session: NodeEpoch::default(),
+        leader_epoch: pick(draws, &[LeaderEpoch::default(), REPAIR]),
+        at: Offset::new(draws.draw()),
+        last_epoch: None,
+        knows: Default::default(),
+    };
+    Message::Records(Records::Fetch(vec![(PartitionId { topic: TopicId::new(1), number: 0 }, fetch)]))
+}
+
+/// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
+pub(super) fn flood_of_forwards(draws: &mut Stream, from: u64, term: Term) -> Message {
+    let boot = BootId::new(draws.draw());
+    let calls = (1..=16_400).chain([1]).map(|number| CallId { node: id(from), boot, number });
+    Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
+}

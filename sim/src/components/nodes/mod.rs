@@ -1,0 +1,81 @@
+//! Three complete nodes with small limits, under requests and messages that well-behaved programs do not send.
+//!
+//! Callers of every rank send every kind of request, alone and in floods. Messages are replayed, misdirected and
+//! mutated. Stores and jobs stall and fail. No node may panic, or halt without a fault of its disk. Each request has
+//! exactly one reply, a rejected command is never applied, and the nodes converge once the faults end.
+//!
+//! In some runs, bits of messages flip. Raft does not tolerate that, so the nodes need not agree in these runs.
+
+mod application;
+mod checker;
+mod disk;
+mod envelope;
+mod forgery;
+mod marks;
+mod requests;
+mod run;
+mod settings;
+mod steps;
+mod world;
+
+use rivven_cluster::rng::Seed;
+
+use self::marks::Mark;
+use self::run::Run;
+use self::settings::Settings;
+use self::world::World;
+use super::{Component, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// Maximum number of steps that a tape decides.
+const STEPS_MAX: usize = 500;
+
+/// The world of three nodes with small limits.
+#[derive(Clone, Copy, Debug)]
+pub struct Nodes;
+
+impl Component for Nodes {
+    fn command(&self) -> String {
+        "nodes".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut draws = Seed::new(seed).stream("nodes", 0);
+        let _scope = settings::draw_knobs(&mut draws).enter();
+        let settings = Settings::draw(&mut draws);
+        let lies = draws.chance(1, 8);
+        if narrates {
+            println!("{settings:?}, bits flip: {lies}");
+        }
+        let result = caught(|| {
+            let mut world = World::new(draws, settings, lies);
+            world.checker.narrates = narrates;
+            Run::new(&mut world).play();
+            Outcome {
+                trace: world.draws.draw(),
+                marks: world.checker.marks.including(Mark::ALL),
+                violation: None,
+            }
+        });
+        result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
+    }
+
+    fn covering_seeds(&self) -> u64 {
+        100
+    }
+}
+
+/// Runs the steps of a fuzzer's tape, and returns the number of requests that succeeded.
+///
+/// # Panics
+///
+/// Panics if a node panics or violates a rule of the world.
+pub fn play_tape(tape: &[u8]) -> usize {
+    let mut draws = Seed::new(0).stream("node", 0).behind(tape);
+    let lies = draws.chance(1, 2);
+    let mut world = World::new(draws, Settings::default(), lies);
+    for _ in 0..(tape.len() / 2).min(STEPS_MAX) {
+        world.step();
+    }
+    world.checker.answered
+}

@@ -1,0 +1,269 @@
+//! The requests of seeded runs: every kind, from callers of every rank, alone or in floods.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::access::{Change, Principal, Revocation, Sender};
+use rivven_cluster::id::{LeaderEpoch, LogIndex, PartitionId, RequestId, TopicId};
+use rivven_cluster::kv::{self, Range};
+use rivven_cluster::node::{Caller, Input, NodeInput, Request};
+use rivven_cluster::partition::metadata::{Command, FenceReason, Recovery, TopicSpec};
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::PartitionRequest;
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::session::{Proposal, Ticket};
+
+use super::application::{PANICKING_QUERY, VERBOSE_COMMAND};
+use super::checker::Expected;
+use super::envelope::{self, ExportRequest};
+use super::settings::{NODES, STRANGER, id, pick};
+use super::world::World;
+
+/// Maximum number of sessions that one request may end.
+const ENDED_MAX: usize = 1024;
+
+/// Draws a request for a node.
+type Generator = fn(&mut World, u64) -> (Request, Expected);
+
+/// The kinds of requests that any caller may send, each with a number of requests that exceeds its limits.
+const OF_CLIENTS: &[(Generator, u64)] = &[
+    (put, 80),
+    (put, 10),
+    (put, 3),
+    (watch, 20),
+    (|_, _| (Request::Metadata, Expected::Anything), 5),
+    (open_session, 150),
+    (exchange, 10),
+    (create_topic, 2),
+    (inspect, 40),
+    (|world, node| (world.request(node), Expected::Anything), 30),
+    (|world, node| (world.request_of_records(node), Expected::Anything), 30),
+    (|_, _| (Request::QueryStale { query: "a".into() }, Expected::Anything), 40),
+    (|world, node| (Request::FollowMetadata { after: applied(world, node) }, Expected::Anything), 1100),
+];
+/// Those that a node rejects unless an operator sends them.
+const OF_OPERATORS: &[(Generator, u64)] = &[
+    (export, 30),
+    (export, 12),
+    (export, 4),
+    (change_policy, 150),
+    (end_sessions, 12),
+    (has_seen, 9),
+    (evict, 2),
+];
+
+/// Sends requests of one kind to a node, without draining it.
+pub(super) fn send(world: &mut World, node: u64) {
+    let needs_operator = world.draws.chance(1, 3);
+    let (generator, flood) = pick(&mut world.draws, if needs_operator { OF_OPERATORS } else { OF_CLIENTS });
+    let count = if world.draws.chance(10, 25 + flood / 2) { flood } else { 1 };
+    let caller = if world.draws.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
+    for _ in 0..count {
+        let (request, mut expected) = generator(world, node);
+        if needs_operator && caller.role() != Caller::Operator {
+            expected = Expected::Rejection;
+        }
+        let has_output = request.is_export();
+        world.submit(node, Sender::new(caller, None), request, expected);
+        assert!(
+            !has_output || world.process(node).machine.image().is_none(),
+            "an image would lose a reply or a job"
+        );
+    }
+}
+
+/// Creates what most requests need: a topic with records, and the history for watches, which a transaction begins.
+pub(super) fn populate(world: &mut World, node: u64) {
+    let requests = [
+        create_topic(world, node).0,
+        world.request_of_records(node),
+        world.request_of_records(node),
+        Request::Propose(Proposal::Command(kv::Transaction::new().encode())),
+    ];
+    for request in requests {
+        world.submit(node, Caller::Operator.into(), request, Expected::Anything);
+    }
+}
+
+/// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
+pub(super) fn impersonate_driver(world: &mut World, node: u64) {
+    let reserved = RequestId::new(pick(&mut world.draws, &[1 << 63, (3 << 62) - 2]));
+    let request = pick(
+        &mut world.draws,
+        &[envelope::request(envelope::ROOM_IS_BACK, &()), Request::HandOver { to: None }],
+    );
+    let input = if world.draws.chance(1, 2) {
+        NodeInput::request(reserved, Caller::Operator, Request::Status.into())
+    } else {
+        NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, id(node))
+    };
+    world.checker.expect(node, reserved, Expected::Rejection);
+    world.give(node, input);
+}
+
+/// Lets more clients call than a node must remember. It must still know the last 4096 of them.
+pub(super) fn flood_with_names(world: &mut World, node: u64) {
+    let client = |number| named(&format!("c{number}.client"));
+    for number in 0..4200 {
+        world.submit(node, Sender::new(client(number), None), Request::Record, Expected::Rejection);
+    }
+    let request = envelope::has_seen(&Revocation::Name(client(world.draws.between(200, 4199))));
+    world.submit(
+        node,
+        Caller::Operator.into(),
+        request,
+        Expected::Answer(envelope::encode(envelope::HAS_SEEN, &true)),
+    );
+}
+
+/// Sends commands whose answers are too large for one step of the node.
+pub(super) fn flood_with_answers(world: &mut World, node: u64) {
+    for _ in 0..18 {
+        let request = Request::Propose(Proposal::Command(VERBOSE_COMMAND.into()));
+        world.submit(node, Caller::Operator.into(), request, Expected::Anything);
+    }
+}
+
+fn put(world: &mut World, _: u64) -> (Request, Expected) {
+    let number = world.last_request.value();
+    let key = Bytes::from(pick(&mut world.draws, &["a", "b", "c"]));
+    let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
+    let expected = Expected::Outcome(command.clone());
+    let proposal = match world.checker.sessions.last() {
+        // Single steps use the lowest numbers.
+        Some(&session) => {
+            Proposal::Once { ticket: Ticket { session, number: number + 4, oldest: number }, command }
+        }
+        None => Proposal::Command(command),
+    };
+    (Request::Propose(proposal), expected)
+}
+
+fn open_session(world: &mut World, _: u64) -> (Request, Expected) {
+    let lifetime = Duration::from_secs(world.draws.between(300, 500));
+    (Request::Propose(Proposal::Open { lifetime }), Expected::Anything)
+}
+
+fn watch(world: &mut World, node: u64) -> (Request, Expected) {
+    let watch = kv::Query::Watch { range: Range::key(Bytes::from("a")), after: applied(world, node) };
+    (Request::QueryStale { query: watch.encode() }, Expected::Anything)
+}
+
+/// Draws an exchange whose direction may contradict its question.
+fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
+    let (partition, question) = if let Request::Ask { partition, ask, .. } = world.request_of_records(node) {
+        (partition, ask)
+    } else {
+        (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
+    };
+    let tag = pick(&mut world.draws, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
+    let fits = matches!(question, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
+    let questions = vec![(
+        world.last_request,
+        partition,
+        LeaderEpoch::new(world.draws.below(3)),
+        Question::Plain(question),
+    )];
+    let request =
+        envelope::request(tag, &(world.draws.below(3), 1000_u32, Duration::from_secs(1), questions));
+    (request, if fits { Expected::Anything } else { Expected::Rejection })
+}
+
+fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
+    let replicas = pick(&mut world.draws, &[2, 3]);
+    let spec = TopicSpec {
+        name: format!("topic-{}", world.draws.below(2)),
+        replicas,
+        min_in_sync: 1,
+        recovery: Recovery::Manual,
+        retention: Retention::default(),
+    };
+    let assignments = vec![(1..=u64::from(replicas)).map(id).collect()];
+    (
+        Request::Propose(Proposal::Metadata(Box::new(Command::CreateTopic { spec, assignments }))),
+        Expected::Anything,
+    )
+}
+
+fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
+    let request = match world.draws.below(10) {
+        0 => return (Request::Record, Expected::Rejection),
+        1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
+        2 => Request::Explain { node: id(world.draws.between(1, STRANGER)) },
+        3 => Request::Metadata,
+        4 => Request::snapshot(),
+        5 => Request::scrub_rate(world.draws.below(2) << 28),
+        6 => envelope::request(pick(&mut world.draws, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
+        7 => envelope::request(envelope::AWAIT_APPLIED, &applied(world, node).next()),
+        _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
+    };
+    (request, Expected::Anything)
+}
+
+fn export(world: &mut World, _: u64) -> (Request, Expected) {
+    let key = pick(&mut world.draws, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
+    let begin = ExportRequest::Begin { includes: LogIndex::new(world.draws.below(30)) };
+    let read = ExportRequest::Read(pick(&mut world.draws, &[0, 0, 1, 2, u64::MAX]));
+    let request = pick(&mut world.draws, &[begin, begin, begin, read, read, ExportRequest::End]);
+    (envelope::request(envelope::EXPORT, &(key, request)), Expected::Export(key))
+}
+
+fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
+    let subject = principal(world);
+    // This read is admitted before the change, and answered after it.
+    let own_grants = envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS);
+    world.submit(node, Sender::new(subject, None), own_grants, Expected::Anything);
+    let change = match world.draws.below(5) {
+        0 | 1 => Change::Restrict(subject, Vec::new()),
+        2 => Change::Unrestrict(subject),
+        3 => Change::Revoke(Revocation::Name(subject)),
+        _ => Change::Reinstate(Revocation::Name(subject)),
+    };
+    (envelope::request(envelope::CHANGE_POLICY, &change), Expected::Anything)
+}
+
+/// Fences or deregisters a node, which may be running.
+fn evict(world: &mut World, asked: u64) -> (Request, Expected) {
+    let node = id(world.draws.between(1, NODES));
+    let record = world.processes[&asked].machine.metadata().node(node);
+    let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
+    let commands = [
+        Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
+        Command::DeregisterNode { node, epoch },
+    ];
+    (Request::Propose(Proposal::Metadata(Box::new(pick(&mut world.draws, &commands)))), Expected::Anything)
+}
+
+fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
+    let count = pick(&mut world.draws, &[0, 1, ENDED_MAX + 1]);
+    let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); count];
+    let release = world.draws.below(2);
+    let expected = if count > ENDED_MAX { Expected::Rejection } else { Expected::Anything };
+    (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
+}
+
+/// Asks whether a node has met the operator who asks, or a client that never calls.
+fn has_seen(world: &mut World, _: u64) -> (Request, Expected) {
+    let is_seen = world.draws.chance(1, 2);
+    let subject = Revocation::Name(named(if is_seen { "operator" } else { "absent.client" }));
+    (envelope::has_seen(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
+}
+
+fn principal(world: &mut World) -> Principal {
+    let all = [
+        named("client"),
+        named("shop.client"),
+        named("shop.client"),
+        Caller::Node(id(1)).into(),
+        Caller::Node(id(STRANGER)).into(),
+    ];
+    pick(&mut world.draws, &all)
+}
+
+fn named(name: &str) -> Principal {
+    name.parse().expect("a valid name")
+}
+
+fn applied(world: &World, node: u64) -> LogIndex {
+    world.processes[&node].machine.indexes().map(|indexes| indexes.applied).unwrap_or_default()
+}

@@ -1,0 +1,337 @@
+//! A seeded run: requests and faults, and then a time without faults in which the nodes must converge.
+
+use std::time::Duration;
+
+use rivven_cluster::StateMachine as _;
+use rivven_cluster::id::{Offset, PartitionId, ReadId, TopicId};
+use rivven_cluster::node::{Caller, Input, Job, Message, NodeInput, NodeJob, OpaqueMessage, Request};
+
+use super::checker::Expected;
+use super::forgery::{self, RACK_BYTES_MAX};
+use super::marks::Mark;
+use super::requests;
+use super::settings::{NODES, STRANGER, id, pick};
+use super::world::World;
+
+/// Number of actions in a run.
+const ACTIONS: usize = 200;
+/// Time between two timeouts of the nodes, and the number of message delays in it.
+const TICK: Duration = Duration::from_millis(50);
+const HOPS_PER_TICK: usize = 6;
+/// Time without faults in which each request has its reply, or the nodes converge. It exceeds their longest backoff.
+const HEALING_MAX: Duration = Duration::from_secs(90);
+/// Maximum number of messages that are kept for replays. Further ones replace a drawn one.
+const KEPT_MAX: usize = 200;
+/// Maximum number of damaged ranges that a node remembers.
+const DAMAGED_MAX: u64 = 16_384;
+
+pub(super) struct Run<'a> {
+    world: &'a mut World,
+    has_faults: bool,
+    outage: Option<(u64, Outage)>,
+    /// Earlier messages, each with its sender and its recipient.
+    kept: Vec<(u64, u64, Message)>,
+}
+
+/// The part of a node that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outage {
+    Network,
+    Store,
+    Jobs,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Requests,
+    Steps,
+    Wait,
+    Outage,
+    Replay,
+    Damage,
+    Stray,
+    Restart,
+    Leave,
+    Pause,
+    Flood,
+}
+
+impl Run<'_> {
+    pub(super) fn new(world: &mut World) -> Run<'_> {
+        Run { world, has_faults: true, outage: None, kept: Vec::new() }
+    }
+
+    pub(super) fn play(&mut self) {
+        if self.world.draws.chance(3, 4) {
+            for node in (1..=NODES).cycle().take(30) {
+                requests::populate(self.world, node);
+                self.tick();
+            }
+        }
+        for _ in 0..ACTIONS {
+            let action = match self.world.draws.below(200) {
+                0..100 => Action::Requests,
+                100..110 => Action::Steps,
+                110..150 => Action::Wait,
+                150..160 => Action::Outage,
+                160..175 => Action::Replay,
+                175..188 => Action::Damage,
+                188..192 => Action::Stray,
+                192..195 => Action::Restart,
+                195 => Action::Leave,
+                196..199 => Action::Pause,
+                _ => Action::Flood,
+            };
+            let any = self.world.draws.between(1, NODES);
+            let node = self.leader().filter(|_| self.world.draws.chance(1, 3)).unwrap_or(any);
+            if self.world.checker.narrates {
+                println!("{} {action:?} at node {node}, outage {:?}", self.world.now, self.outage);
+            }
+            self.act(action, node);
+            self.world.drain(node);
+            self.hop();
+            self.check_limits(node);
+        }
+        if !self.world.lies {
+            self.heal();
+        }
+    }
+
+    fn act(&mut self, action: Action, node: u64) {
+        let world = &mut *self.world;
+        match action {
+            Action::Requests => requests::send(world, node),
+            Action::Steps => {
+                for _ in 0..40 {
+                    world.step();
+                }
+            }
+            Action::Wait => {
+                for _ in 0..world.draws.between(1, 8) {
+                    self.tick();
+                }
+            }
+            Action::Outage => {
+                let outage =
+                    pick(&mut world.draws, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
+                self.outage = world.draws.chance(2, 3).then_some((node, outage));
+            }
+            Action::Replay => self.replay(node),
+            Action::Damage => self.damage(node),
+            Action::Stray => self.send_stray_input(node),
+            Action::Restart => {
+                world.disk(node).is_full = world.draws.chance(1, 4);
+                world.restart(node);
+            }
+            Action::Leave => world.give(node, NodeInput::leave()),
+            Action::Pause => {
+                let seconds = pick(&mut world.draws, &[3, 6, 11, 130]);
+                world.pass(Duration::from_secs(seconds));
+            }
+            Action::Flood => self.flood(),
+        }
+    }
+
+    fn leader(&self) -> Option<u64> {
+        (1..=NODES).find(|node| self.world.processes[node].machine.has_committed_in_its_term())
+    }
+
+    fn tick(&mut self) {
+        self.world.pass(TICK);
+        for _ in 0..HOPS_PER_TICK {
+            self.hop();
+        }
+    }
+
+    /// Delivers the messages that are in flight, and completes the tasks and jobs that wait.
+    fn hop(&mut self) {
+        for (from, to, bytes) in std::mem::take(&mut self.world.wire) {
+            if ![from, to].iter().any(|node| self.outage == Some((*node, Outage::Network))) {
+                self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
+            }
+        }
+        for node in 1..=NODES {
+            self.world.drain(node);
+            if self.outage != Some((node, Outage::Store)) {
+                for _ in 0..self.world.process(node).tasks.len() {
+                    let fails = self.is_faulty(500);
+                    self.world.work(node, fails);
+                }
+            }
+            while self.outage != Some((node, Outage::Jobs))
+                && let Some(job) = self.world.process(node).jobs.pop_back()
+            {
+                self.run_job(node, job);
+            }
+        }
+    }
+
+    fn is_faulty(&mut self, one_in: u64) -> bool {
+        self.has_faults && self.world.draws.chance(1, one_in)
+    }
+
+    fn deliver(&mut self, from: u64, to: u64, message: Message) {
+        let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
+        if self.is_faulty(if is_frequent { 20 } else { 3 }) {
+            for variant in forgery::variants(&mut self.world.draws, from, message.clone()) {
+                self.world.handle(to, NodeInput::message(id(from), variant.into()));
+            }
+            if self.kept.len() == KEPT_MAX {
+                self.kept.swap_remove(self.world.draw(KEPT_MAX));
+            }
+            self.kept.push((from, to, message.clone()));
+        }
+        self.world.handle(to, NodeInput::message(id(from), message.into()));
+    }
+
+    /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
+    fn run_job(&mut self, node: u64, job: NodeJob) {
+        if job.uses_state_machine() || !self.is_faulty(5) {
+            return self.world.give(node, job.run());
+        }
+        let results = match job.into_released(id(node)) {
+            Job::Background(job) => (0..=self.world.draw(2)).map(|_| job.failed()).collect(),
+            job @ Job::Snapshot(_) => vec![job.run()],
+        };
+        for result in results {
+            self.world.handle(node, NodeInput::of_released(result, id(node)));
+        }
+        self.world.drain(node);
+    }
+
+    /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
+    fn replay(&mut self, wrong: u64) {
+        for _ in 0..self.kept.len().min(20) {
+            let (mut from, mut to, message) = pick(&mut self.world.draws, &self.kept);
+            match (self.world.draw(4), &message) {
+                (_, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. }) => {}
+                (0, _) => from = STRANGER,
+                (1, _) if from != wrong => to = wrong,
+                _ => {}
+            }
+            self.world.expects_alarms = true;
+            self.world.give(to, NodeInput::message(id(from), message.into()));
+            self.world.expects_alarms = false;
+        }
+    }
+
+    /// Lets the scrub of a node find damage.
+    fn damage(&mut self, node: u64) {
+        let world = &mut *self.world;
+        let partition =
+            world.processes[&node].machine.metadata().all_partitions().next().map(|(partition, _)| partition);
+        if let Some(partition) = partition {
+            let start = Offset::new(world.draws.below(3));
+            let end = start.plus(world.draws.between(1, 9));
+            world.disk(node).findings.damaged.push((partition, start..end));
+            if world.draws.chance(1, 4) {
+                world.disk(node).unreadable.push(partition);
+            }
+        }
+        world.disk(node).findings.wants_snapshot = world.draws.chance(1, 4);
+        world.disk(node).findings.is_snapshot_damaged = world.draws.chance(1, 4);
+        world.submit(node, Caller::Operator.into(), Request::scrub_rate(1 << 28), Expected::Anything);
+    }
+
+    /// Passes an input about a read or a partition that the node does not know.
+    fn send_stray_input(&mut self, node: u64) {
+        let read = ReadId::new(self.world.draws.draw());
+        let input = match self.world.draw(4) {
+            0 => Input::Read { id: read, batches: Vec::new() },
+            1 => Input::ReadFailed { id: read, reason: "a simulated fault".to_owned() },
+            2 => Input::Message {
+                from: id(node % NODES + 1),
+                message: forgery::stray_fetch(&mut self.world.draws),
+            },
+            _ => return requests::impersonate_driver(self.world, node),
+        };
+        self.world.give(node, NodeInput::of_released(input, id(node)));
+    }
+
+    /// Exceeds a large, fixed limit of the leader. That is slow, so most calls do nothing.
+    fn flood(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        let world = &mut *self.world;
+        match world.draw(10) {
+            0 => requests::flood_with_names(world, leader),
+            1 => requests::flood_with_answers(world, leader),
+            2 => {
+                let term = world.process(leader).machine.standing().expect("it leads").term;
+                let from = leader % NODES + 1;
+                let message = forgery::flood_of_forwards(&mut world.draws, from, term);
+                world.give(leader, NodeInput::message(id(from), message.into()));
+                world.wire.clear();
+            }
+            3 => {
+                let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+                let starts = (0..=DAMAGED_MAX).map(|number| Offset::new(2 * number));
+                world
+                    .disk(leader)
+                    .findings
+                    .damaged
+                    .extend(starts.map(|start| (partition, start..start.next())));
+                self.damage(leader);
+            }
+            _ => {}
+        }
+        self.world.drain(leader);
+    }
+
+    fn check_limits(&self, node: u64) {
+        let machine = &self.world.processes[&node].machine;
+        assert!(
+            machine.health().integrity.damaged_batches <= DAMAGED_MAX,
+            "node {node} remembers too much damage"
+        );
+        for (registered, record) in machine.metadata().nodes() {
+            let is_valid = registered != id(STRANGER)
+                && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
+            assert!(is_valid || self.world.lies, "an invalid heartbeat has registered node {registered}");
+        }
+    }
+
+    fn heal(&mut self) {
+        self.has_faults = false;
+        self.outage = None;
+        for node in 1..=NODES {
+            self.world.disk(node).is_full = false;
+        }
+        let is_answered = self.reaches(|run| run.world.checker.pending.is_empty());
+        assert!(is_answered, "requests have no reply: {:?}", self.world.checker.pending);
+        // A node cannot catch up with a state above its limit, so the operator raises a small one.
+        if self.world.settings.limits.snapshot_state_bytes_max < 1 << 20 {
+            self.world.settings.limits.snapshot_state_bytes_max = 1 << 20;
+            for node in 1..=NODES {
+                self.world.restart(node);
+            }
+        }
+        assert!(self.reaches(Run::has_caught_up), "the nodes do not catch up with a leader");
+        let first = &self.world.processes[&1].machine;
+        for (node, process) in &self.world.processes {
+            let is_same = process.machine.state_machine().snapshot() == first.state_machine().snapshot()
+                && process.machine.metadata() == first.metadata()
+                && process.machine.policy().1 == first.policy().1;
+            assert!(is_same, "the states of the nodes 1 and {node} differ");
+        }
+        self.world.checker.check_outcomes();
+        self.world.checker.marks.add(Mark::Converged, 1);
+    }
+
+    /// Lets time pass, and returns whether the goal is reached in time.
+    fn reaches(&mut self, goal: fn(&Self) -> bool) -> bool {
+        let deadline = self.world.now + HEALING_MAX;
+        while !goal(self) && self.world.now < deadline {
+            self.tick();
+        }
+        goal(self)
+    }
+
+    fn has_caught_up(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let last = self.world.processes[&leader].machine.indexes().map(|indexes| indexes.last);
+        let mut processes = self.world.processes.values();
+        processes.all(|process| {
+            process.jobs.is_empty() && process.machine.indexes().map(|indexes| indexes.applied) == last
+        })
+    }
+}

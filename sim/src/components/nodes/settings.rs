@@ -1,0 +1,100 @@
+//! The names of the nodes, and the limits that they share in one run.
+
+use std::num::NonZeroU16;
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::knobs::{Knob, Knobs};
+use rivven_cluster::node::{Config, Limits, Partitioning};
+use rivven_cluster::raft::Timing;
+use rivven_cluster::rng::Stream;
+
+use super::application::Behavior;
+
+/// Number of nodes.
+pub(super) const NODES: u64 = 3;
+/// A node that is never a member.
+pub(super) const STRANGER: u64 = 9;
+
+/// The configuration of all nodes. Tapes use the default.
+#[derive(Debug)]
+pub(super) struct Settings {
+    pub(super) limits: Limits,
+    pub(super) behavior: Behavior,
+    partitioning: Option<Partitioning>,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        let limits = Limits {
+            snapshot_entries: 20,
+            retained_entries: 4,
+            snapshot_part_bytes: 200,
+            founding_delay: Duration::ZERO,
+            ..Limits::default()
+        };
+        Settings { limits, behavior: Behavior::default(), partitioning: Some(Partitioning::default()) }
+    }
+}
+
+impl Settings {
+    pub(super) fn draw(draws: &mut Stream) -> Settings {
+        let usual = Settings::default().limits;
+        let limits = Limits {
+            command_bytes_max: pick(draws, &[500, usual.command_bytes_max]),
+            proposals_max: pick(draws, &[2, 30, 200]),
+            reads_max: pick(draws, &[2, 10, 200]),
+            reads_bytes_max: pick(draws, &[100, usual.reads_bytes_max]),
+            answer_bytes_per_turn: pick(draws, &[50, usual.answer_bytes_per_turn]),
+            snapshot_entries: pick(draws, &[5, 5, 20, 200]),
+            snapshot_part_bytes: pick(draws, &[8, 30, 2000]),
+            snapshot_state_bytes_max: pick(draws, &[300, 1000, 1 << 30, 1 << 30]),
+            lease_reads: draws.chance(1, 2),
+            feature_level_max: if draws.chance(1, 4) {
+                pick(draws, &[1, 3, 5])
+            } else {
+                usual.feature_level_max
+            },
+            retained_entries: draws.below(5),
+            ..usual
+        };
+        let behavior = Behavior {
+            is_offloaded: draws.chance(1, 2),
+            freezes_queries: draws.chance(1, 2),
+            declines_exchange: draws.chance(1, 2),
+        };
+        let mut partitioning = Partitioning::default();
+        partitioning.replicas.tail_bytes = 0;
+        partitioning.settings.beat_interval = Duration::from_millis(200);
+        Settings { limits, behavior, partitioning: draws.chance(3, 4).then_some(partitioning) }
+    }
+
+    pub(super) fn config(&self, node: u64) -> Config {
+        let election_timeout = Duration::from_millis(150)..Duration::from_millis(300);
+        let peers = (1..=NODES).filter(|peer| *peer != node).map(name).collect();
+        Config {
+            timing: Timing { election_timeout, ..Timing::default() },
+            limits: self.limits,
+            partitioning: self.partitioning.clone(),
+            ..Config::new(id(node), name(node), peers)
+        }
+    }
+}
+
+pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
+    let knobs = [Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];
+    knobs.into_iter().filter(|_| draws.chance(1, 2)).map(|knob| (knob, NonZeroU16::MIN)).collect()
+}
+
+pub(super) fn pick<T: Clone>(draws: &mut Stream, choices: &[T]) -> T {
+    let place = draws.below(u64::try_from(choices.len()).expect("a few"));
+    choices[usize::try_from(place).expect("a few")].clone()
+}
+
+pub(super) fn id(node: u64) -> NodeId {
+    NodeId::new(node).expect("nodes count from 1")
+}
+
+pub(super) fn name(node: u64) -> PeerName {
+    format!("node{node}:9093").parse().expect("a valid name")
+}

@@ -1,0 +1,142 @@
+//! The single steps that a tape or a seed chooses from. The order of the draws gives the fuzz corpus its meaning.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, Offset, PartitionId};
+use rivven_cluster::kv::{self, Command, Range};
+use rivven_cluster::node::{Caller, LinkState, NodeInput, Request};
+use rivven_cluster::partition::records::{self, Record};
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::partition::replicas::io::{Consume, PartitionRequest, Produce};
+use rivven_cluster::session::{Proposal, Ticket};
+
+use super::checker::Expected;
+use super::settings::{NODES, id, name};
+use super::world::{World, link_to};
+use crate::cluster::workload::admin;
+
+/// Maximum number of messages in flight. If there are more, the oldest are lost.
+const WIRE_MAX: usize = 96;
+
+impl World {
+    pub(super) fn step(&mut self) {
+        let node = self.draws.below(NODES) + 1;
+        match self.draw(64) {
+            0..=3 => {
+                let millis = self.draws.between(1, 60);
+                self.pass(Duration::from_millis(millis));
+            }
+            4..=37 => self.deliver(),
+            38..=55 => {
+                let fails = self.draw(200) == 0;
+                self.work(node, fails);
+            }
+            56..=61 => self.ask(node),
+            62 => self.link(node),
+            _ => {
+                if self.draw(4) == 0 {
+                    self.restart(node);
+                }
+            }
+        }
+        let excess = self.wire.len().saturating_sub(WIRE_MAX);
+        self.wire.drain(..excess);
+    }
+
+    /// Delivers a message once, repeatedly, corrupted or not at all.
+    fn deliver(&mut self) {
+        if self.wire.is_empty() {
+            return;
+        }
+        let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
+        let fate = self.draw(24);
+        let taken = if fate == 0 { self.wire.get(place).cloned() } else { self.wire.remove(place) };
+        let Some((from, to, mut bytes)) = taken.filter(|_| fate != 1) else { return };
+        if self.lies && fate < 5 {
+            self.corrupt(&mut bytes);
+        }
+        self.receive(from, to, &bytes);
+    }
+
+    /// Flips one or two bits.
+    fn corrupt(&mut self, bytes: &mut [u8]) {
+        for _ in 0..=self.draw(2) {
+            let place = self.draw(bytes.len());
+            let bit = self.draw(8);
+            bytes[place] ^= 1 << bit;
+        }
+    }
+
+    fn link(&mut self, node: u64) {
+        let other = (node + self.draws.below(NODES - 1)) % NODES + 1;
+        self.give(node, NodeInput::link(name(other), LinkState::Down { reason: "a cable".to_owned() }));
+        self.give(node, NodeInput::unreachable(id(other)));
+        self.give(node, link_to(other));
+    }
+
+    /// Sends a request of a client or an operator to a node.
+    fn ask(&mut self, node: u64) {
+        let request = self.request(node);
+        let from = if self.draw(2) == 0 { Caller::Client } else { Caller::Operator };
+        self.submit(node, from.into(), request, Expected::Anything);
+        self.drain(node);
+    }
+
+    pub(super) fn request(&mut self, node: u64) -> Request {
+        let key = Bytes::from(vec![b'a' + u8::try_from(self.draw(4)).expect("a few")]);
+        let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
+        match self.draw(13) {
+            0..=2 => Request::Propose(Proposal::Command(command)),
+            3 => Request::Propose(Proposal::Open { lifetime: Duration::from_secs(2) }),
+            4 => match self.checker.sessions.last() {
+                Some(session) => {
+                    let number = self.draws.below(4);
+                    let ticket = Ticket { session: *session, number, oldest: number };
+                    Request::Propose(Proposal::Once { ticket, command })
+                }
+                None => Request::Members,
+            },
+            5 => Request::Query { query: key },
+            6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
+            7 => Request::HandOver { to: Some(id(self.draws.below(NODES) + 1)) },
+            8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
+            9 => match admin::draw_command(self.processes[&node].machine.metadata(), &mut self.draws) {
+                Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
+                None => Request::Metadata,
+            },
+            10 => {
+                let watch =
+                    kv::Query::Watch { range: Range::key(key), after: LogIndex::new(self.draws.below(60)) };
+                Request::Query { query: watch.encode() }
+            }
+            _ => self.request_of_records(node),
+        }
+    }
+
+    pub(super) fn request_of_records(&mut self, node: u64) -> Request {
+        let metadata = self.processes[&node].machine.metadata();
+        let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
+        let partition = PartitionId { topic, number: 0 };
+        let record = Record { key: None, value: Bytes::from_static(b"a record") };
+        let ask = if self.draw(2) == 0 {
+            let acks = [Acks::None, Acks::Leader, Acks::All][self.draw(3)];
+            let timeout = Duration::from_secs(1);
+            PartitionRequest::Produce(Produce {
+                acks,
+                timeout,
+                count: 1,
+                stamp: None,
+                records: records::encode(&[record]),
+            })
+        } else {
+            PartitionRequest::Consume(Consume {
+                from: Offset::new(self.draws.below(9)),
+                bytes: 100,
+                wait: Duration::ZERO,
+                from_anybody: false,
+            })
+        };
+        Request::Ask { partition, epoch: None, ask }
+    }
+}
