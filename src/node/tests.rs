@@ -515,6 +515,24 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
 }
 
 #[test]
+fn snapshot_is_not_sent_to_a_node_that_it_does_not_list() {
+    let mut node = leader();
+    assert!(!node.state.transfers.begin(&mut node.cx, id(3)));
+    assert_eq!(node.state.transfers.receivers().count(), 0);
+}
+
+#[test]
+fn proposal_whose_entry_is_replaced_has_an_unknown_outcome() {
+    let mut node = leader();
+    let at = |term| raft::Position { index: LogIndex::new(9), term: Term::new(term) };
+    for number in [2, 3] {
+        node.state.proposals.note_appended(&mut node.cx, at(number), vec![RequestId::new(number)]);
+    }
+    node.state.proposals.answer_proposal(&mut node.cx, at(4), Some(session::Applied::Expired));
+    assert_eq!(replies(settle(&mut node)), [(2, Reply::Unknown), (3, Reply::Unknown)]);
+}
+
+#[test]
 fn a_snapshot_that_cannot_be_read_changes_nothing() {
     let mut node = follower();
     let (mut parts, _) = parts();
