@@ -91,7 +91,7 @@ impl Context {
         wanted
     }
 
-    /// Returns the addresses of unreached members at which a node answers that has another address.
+    /// Returns the addresses of unreached members at which a node answers that is not listed there.
     fn misdirected_links(&self) -> BTreeSet<PeerName> {
         let members = self.membership().into_iter().flat_map(|members| members.members());
         let misdirected = members.filter(|member| *member != self.config.id).filter_map(|member| {
@@ -99,7 +99,7 @@ impl Context {
             let found = self.links.node_at(address).filter(|found| *found != member)?;
             let is_replacing =
                 self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
-            let is_elsewhere = self.listed(found).is_some_and(|listing| listing.address != *address);
+            let is_elsewhere = self.listed(found).is_none_or(|listing| listing.address != *address);
             let is_wrong = (is_elsewhere || self.was_removed(found)) && !is_replacing;
             (is_wrong && self.links.reached_at(member).is_none()).then(|| address.clone())
         });

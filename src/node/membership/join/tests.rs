@@ -83,3 +83,15 @@ fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
     assert_eq!(node.cx.leader(), Some(id(3)));
     assert_eq!(asked.first(), Some(&Peer::Address(name("new2:1"))));
 }
+
+#[test]
+fn address_of_a_member_is_dialed_again_if_an_unknown_node_answers() {
+    let mut node = leaderless();
+    let listing = Listing { address: name("new3:1"), token: Token::default(), votes: true };
+    let entry = seal_listing(node.cx.cluster_time(), id(3), listing);
+    node.cx.cluster_state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
+    node.handle(node.cx.now, Input::Link { name: name("new3:1"), state: LinkState::Up { node: id(9) } });
+    settle(&mut node);
+    node.handle_timeout(node.cx.now + core::time::Duration::from_secs(5));
+    assert!(settle(&mut node).contains(&Output::Dial(name("new3:1"))));
+}
