@@ -178,6 +178,11 @@ impl OtherClusters {
         matches!(self.met.get(&node), Some(ForeignNode::Older))
     }
 
+    /// Returns whether a node is known to be of another cluster, by more than its own notice.
+    fn is_proved_foreign(&self, node: NodeId) -> bool {
+        matches!(self.met.get(&node), Some(ForeignNode::OtherFounders(..) | ForeignNode::Older))
+    }
+
     /// Compares the founding nodes of a peer's cluster with those of this one.
     pub(in crate::node) fn compare_founders(
         &mut self,
@@ -188,7 +193,7 @@ impl OtherClusters {
         let Some(ours) = cx.formation.standing().cluster() else { return };
         match standing.cluster() {
             Some(theirs) if theirs != ours => {
-                if !self.has_met(from, cx.now) {
+                if !self.is_proved_foreign(from) {
                     self.note_stranger(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
                 }
                 tell_time(cx, from);
@@ -296,7 +301,7 @@ impl OtherClusters {
     ///
     /// That leader knows better than this node: it has committed an entry in its term.
     pub(in crate::node) fn note_refused_member(&mut self, cx: &mut Context, from: NodeId) {
-        if cx.formation.standing().cluster().is_some() && !self.is_of_older_cluster(from) {
+        if cx.formation.standing().cluster().is_some() && !self.is_proved_foreign(from) {
             self.note_stranger(cx, from, ForeignNode::Younger { until: cx.now + MEMORY });
         }
     }

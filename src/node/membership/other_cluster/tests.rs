@@ -253,3 +253,14 @@ fn a_malformed_message_is_no_evidence_of_another_leader() {
     }
     assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]));
 }
+
+#[test]
+fn refusal_by_an_older_cluster_with_other_founders_does_not_end_the_verdict() {
+    let mut node = established();
+    let notice = Notice::Refused(Refusal::NotTakenIn { peer: id(9), reason: String::new() });
+    let refusal = encoded(9, PeerMessage::Notice { to: id(1), token: None, notice });
+    for message in [refusal.clone(), answer_of(&[8, 9]), time(9, Duration::from_secs(600)), refusal] {
+        says(&mut node, 9, message);
+    }
+    assert_eq!(write(&mut node), yields_to(9));
+}
