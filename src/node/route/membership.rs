@@ -104,6 +104,9 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         let token = listing.token;
+        if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
+            return cx.notify(from, token, Notice::Refused(refusal));
+        }
         let is_member = cx.membership().is_some_and(|membership| membership.contains(from));
         let objection =
             if is_member { Some(Ok(())) } else { state.binary_versions.objection_to_binary(cx, from) };

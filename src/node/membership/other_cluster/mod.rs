@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::NodeId;
+use crate::base::id::{NodeId, Token};
 use crate::base::time::Instant;
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::cluster_state::session::ClusterTime;
@@ -94,6 +94,8 @@ enum ForeignNode {
     Older,
     /// The cluster has the same founders, and is the younger one. This expires, because the node has the ID of a member.
     Younger { until: Instant },
+    /// The node is no member yet. With this disk, it has begun to join a cluster with other founders.
+    Joining(Token),
 }
 
 /// Checks that only members send each other such a message.
@@ -170,7 +172,7 @@ impl OtherClusters {
         match self.met.get(&node) {
             Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
             Some(ForeignNode::Younger { until }) => now < *until,
-            None => false,
+            Some(ForeignNode::Joining(_)) | None => false,
         }
     }
 
@@ -191,6 +193,12 @@ impl OtherClusters {
         standing: &FormationState,
     ) {
         let Some(ours) = cx.formation.standing().cluster() else { return };
+        if let FormationState::Joining { cluster, token, .. } = standing
+            && cluster != ours
+            && !self.is_of_older_cluster(from)
+        {
+            return self.note_stranger(cx, from, ForeignNode::Joining(*token));
+        }
         match standing.cluster() {
             Some(theirs) if theirs != ours => {
                 if !self.is_proved_foreign(from) {
@@ -204,6 +212,21 @@ impl OtherClusters {
             Some(_) if matches!(self.met.get(&from), Some(ForeignNode::Younger { .. })) => {}
             Some(_) | None => _ = self.met.remove(&from),
         }
+    }
+
+    /// Checks that a node has not recorded other founders on this disk. As a member, it would take this cluster for another one.
+    pub(in crate::node) fn check_joining(
+        &self,
+        cx: &Context,
+        node: NodeId,
+        token: Token,
+    ) -> Result<(), Refusal> {
+        if matches!(self.met.get(&node), Some(ForeignNode::Joining(disk)) if *disk == token) {
+            let reason =
+                "this node has begun to join another cluster of the same name: empty its data directory";
+            return Err(Refusal::NotTakenIn { peer: cx.config.id, reason: reason.to_owned() });
+        }
+        Ok(())
     }
 
     /// Checks whether a message between members comes from another cluster, or may do so.
@@ -333,7 +356,7 @@ impl OtherClusters {
         let all = met.map(|(peer, stranger)| {
             let theirs = match stranger {
                 ForeignNode::OtherFounders(founders, _) => founders.clone(),
-                ForeignNode::Older | ForeignNode::Younger { .. } => ours.clone(),
+                ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => ours.clone(),
             };
             let is_older = is_older(cx, stranger);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
@@ -438,6 +461,7 @@ fn tell_time(cx: &mut Context, to: NodeId) {
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
 fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
     match stranger {
+        ForeignNode::Joining(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherFounders(founders, time) => {

@@ -152,7 +152,7 @@ fn member_unknown_to_another_leader_reports_conflict_and_continues() {
 fn time(node: u64, led_for: Duration) -> Message {
     let listing = crate::cluster_state::directory::Listing {
         address: "node9:9093".parse().unwrap(),
-        token: crate::base::id::Token::default(),
+        token: Token::default(),
         votes: true,
     };
     let time = ClusterTime::default().after(led_for);
@@ -263,4 +263,24 @@ fn refusal_by_an_older_cluster_with_other_founders_does_not_end_the_verdict() {
         says(&mut node, 9, message);
     }
     assert_eq!(write(&mut node), yields_to(9));
+}
+
+#[test]
+fn node_that_has_begun_to_join_another_cluster_is_refused_until_it_has_a_new_disk() {
+    let mut node = established();
+    let cluster = VoterSet::new([id(8)].into()).unwrap();
+    let standing = FormationState::Joining { cluster, token: Token::new(5), repairs: false };
+    says(&mut node, 9, Message::Formation(crate::formation::Message::Answer { standing, names: None }));
+    let refused = [5, 7].map(|token| {
+        let listing = crate::cluster_state::directory::Listing {
+            address: "node9:9093".parse().unwrap(),
+            token: Token::new(token),
+            votes: true,
+        };
+        let told =
+            says(&mut node, 9, Message::Announce { listing, life: crate::node::Life::New, proves: None });
+        messages(&told).iter().any(|it| matches!(it, Message::Notice { notice: Notice::Refused(_), .. }))
+    });
+    assert_eq!(refused, [true, false]);
+    assert_eq!(node.status().refusal, None);
 }
