@@ -202,7 +202,11 @@ impl Links {
 
     /// Removes `node` from the temporary peers if it is one at `address`. Returns whether it was.
     pub(in crate::node) fn drop_temporary_peer(&mut self, node: NodeId, address: &PeerName) -> bool {
-        self.temporary_address(node) == Some(address) && self.temporary_peers.remove(&node).is_some()
+        let is_there = self.temporary_address(node) == Some(address);
+        if is_there {
+            self.temporary_peers.remove(&node);
+        }
+        is_there
     }
 
     /// Returns whether a temporary peer has expired.

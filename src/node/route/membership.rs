@@ -83,12 +83,11 @@ impl<S: StateMachine> Node<S> {
         let hard_state = gate::birth(snapshot.clone()).hard_state.expect("a birth has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("a newborn log contradicts nothing");
-        if let Some(raft) = &mut self.cx.raft {
-            if let Some(delay) = self.first_election {
-                raft.campaign_after(delay);
-            }
-            raft.campaign_if_alone();
+        let raft = self.cx.raft.as_mut().expect("Raft has just started");
+        if let Some(delay) = self.first_election {
+            raft.campaign_after(delay);
         }
+        raft.campaign_if_alone();
     }
 
     /// Announcement -> join, raft, transfers: the leader takes the missing step for a node.

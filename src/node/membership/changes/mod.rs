@@ -118,7 +118,7 @@ impl MemberTracker {
 
     /// Notes which learners have completed a round, and whether they were fast enough.
     fn note_rounds(&mut self, cx: &Context) {
-        let Some(raft) = &cx.raft else { return };
+        let raft = cx.raft.as_ref().expect("only a leader plans a review");
         let (last, quick) = (raft.indexes().last, cx.election_timeout());
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
@@ -184,7 +184,7 @@ impl MemberTracker {
 
     /// Checks that the active members can commit the change, and can continue after it.
     fn preserves_quorum(&self, cx: &Context, change: &Change) -> bool {
-        let Some(raft) = &cx.raft else { return false };
+        let raft = cx.raft.as_ref().expect("only a leader plans a review");
         raft.check_change(change).is_ok_and(|next| self.have_quorum(cx, raft.membership(), &next))
     }
 
@@ -355,7 +355,7 @@ impl MemberTracker {
 
     /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
     fn successors(&self, cx: &Context, next: &Membership) -> Vec<Progress> {
-        let Some(raft) = &cx.raft else { return Vec::new() };
+        let raft = cx.raft.as_ref().expect("the membership comes from Raft");
         let active = self.working_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {

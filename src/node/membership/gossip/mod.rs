@@ -71,7 +71,7 @@ impl GossipState {
         }
         let Some(wall) = self.wall else { return };
         let Some(address) = self.own_address.own_gossip_address(cx) else { return };
-        let Some(gossip) = &cx.config.gossip else { return };
+        let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.plan(cx.config.id, cx.boot, description.encode());
         // The seeds of a restored node may be those of a cluster that still runs, and that has a member with its ID.

@@ -289,7 +289,7 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
 /// leader. So the members send each other these addresses in the same notice that otherwise carries the address
 /// of the leader.
 fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
-    let Some(raft) = &cx.raft else { return };
+    let raft = cx.raft.as_ref().expect("only a member handles an announcement");
     let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
     let has_moved =
         |node: NodeId, address: &PeerName| cx.listed(node).is_none_or(|listing| listing.address != *address);
@@ -357,7 +357,7 @@ pub(in crate::node) fn next_join_step(
     }
     let expected = known.map_or(Some(Token::default()), Listing::claimed_by);
     if expected.is_some_and(|expected| expected != listing.token) {
-        return join_step_for_other_disk(cx, tracker, from, life);
+        return join_step_for_other_disk(cx, raft, tracker, from, life);
     }
     if known != Some(&listing) {
         return JoinStep::List(listing);
@@ -366,8 +366,13 @@ pub(in crate::node) fn next_join_step(
 }
 
 /// Selects the step for a node that has the ID of a member, but another disk.
-fn join_step_for_other_disk(cx: &Context, tracker: &MemberTracker, from: NodeId, life: Life) -> JoinStep {
-    let Some(raft) = &cx.raft else { return JoinStep::Nothing };
+fn join_step_for_other_disk(
+    cx: &Context,
+    raft: &raft::Raft,
+    tracker: &MemberTracker,
+    from: NodeId,
+    life: Life,
+) -> JoinStep {
     let own = cx.config.id;
     let suspend = Change::one(Step::Suspend(from));
     if life != Life::Damaged {

@@ -181,9 +181,8 @@ pub(in crate::node) fn pass_on(cx: &mut Context, by: Lineage) {
 }
 
 fn greet(cx: &mut Context, name: &PeerName) {
-    if let Some(node) = cx.links.node_at(name) {
-        send(cx, node, name, None);
-    }
+    let node = cx.links.node_at(name).expect("only a link that is up is greeted");
+    send(cx, node, name, None);
 }
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.

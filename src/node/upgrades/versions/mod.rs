@@ -210,7 +210,7 @@ impl BinaryVersions {
             // The other node is to learn why it gets no answer.
             cx.add_temporary_peer(from, address);
         }
-        let Some(binary) = self.known.get_mut(&from) else { return false };
+        let binary = self.known.get_mut(&from).expect("it was found above");
         let is_news = binary.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
         binary.ignored = Some(cx.now);
         if binary.asks_at <= cx.now {

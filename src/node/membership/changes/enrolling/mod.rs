@@ -155,7 +155,7 @@ fn admit_newcomer(
     mut newcomer: JoiningNode,
 ) -> Result<EnrollmentResponse, JoinRefusal> {
     let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
-    let Some(membership) = cx.membership() else { return Ok(EnrollmentResponse::Pending) };
+    let membership = cx.membership().expect("only a leader admits a node");
     let earlier =
         check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
     let formers = formers(cx, &newcomer);
@@ -221,9 +221,8 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         return;
     }
     let (now, logged) = (cx.cluster_time().elapsed(), cx.cluster_state.time().elapsed());
-    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
-        return;
-    };
+    let membership = cx.membership().expect("only a leader plans a review");
+    let enrollment = cx.cluster_state.enrollment();
     let is_settled = |node: NodeId, former: NodeId| {
         if holds_place(membership, former) {
             steady.contains(&former)
