@@ -383,3 +383,25 @@ fn node_waits_for_dns_caches_after_failed_address_check() {
     assert_eq!(until, later + NAME_CACHE_TIME);
     assert_eq!(wait(&mut machine, until), [Output::Record(FormationState::Pledged(set(&[1])))]);
 }
+
+#[test]
+fn inputs_that_do_not_fit_the_state_change_nothing() {
+    let mut machine = start(FormationState::Fresh);
+    for input in [Input::Recorded, Input::TakenIn, Input::PutOut] {
+        assert_eq!(handle(&mut machine, input), []);
+    }
+    assert_eq!(machine.standing(), &FormationState::Fresh);
+}
+
+#[test]
+fn pledge_to_other_voters_does_not_count() {
+    let mut machine = start(FormationState::Pledged(set(&[1, 2, 3])));
+    identify(&mut machine, 2, 2);
+    let refusal = Refusal::OtherVoters { peer: node(2), theirs: set(&[1, 2]), ours: set(&[1, 2, 3]) };
+    assert_eq!(hear(&mut machine, 2, FormationState::Pledged(set(&[1, 2]))), [Output::Refused(refusal)]);
+}
+
+#[test]
+fn voter_set_is_never_empty() {
+    assert_eq!(VoterSet::new(BTreeSet::new()), None);
+}
