@@ -17,6 +17,9 @@
 //!    leader would have noticed the loss of its quorum. Writes are rejected as busy meanwhile: they could either not
 //!    commit, or would commit in the wrong cluster. Clusters with different [lineages](super::lineage) need no trial.
 //!
+//! A joining node has recorded the founding nodes of one cluster, but announces itself on all links. It ignores the members
+//! of any other cluster, whose leader also refuses it.
+//!
 //! # Resolution
 //!
 //! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
@@ -96,6 +99,8 @@ enum ForeignNode {
     Younger { until: Instant },
     /// The node is no member yet. With this disk, it has begun to join a cluster with other founders.
     Joining(Token),
+    /// The node has named these founders before this one became a member, so they have yet to be compared.
+    Uncompared(VoterSet),
 }
 
 /// Checks that only members send each other such a message.
@@ -172,7 +177,7 @@ impl OtherClusters {
         match self.met.get(&node) {
             Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
             Some(ForeignNode::Younger { until }) => now < *until,
-            Some(ForeignNode::Joining(_)) | None => false,
+            Some(ForeignNode::Joining(_) | ForeignNode::Uncompared(_)) | None => false,
         }
     }
 
@@ -192,7 +197,13 @@ impl OtherClusters {
         from: NodeId,
         standing: &FormationState,
     ) {
-        let Some(ours) = cx.formation.standing().cluster() else { return };
+        let Some(ours) = cx.formation.standing().cluster() else {
+            match standing.cluster() {
+                Some(theirs) => self.note_stranger(cx, from, ForeignNode::Uncompared(theirs.clone())),
+                None => _ = self.met.remove(&from),
+            }
+            return;
+        };
         if let FormationState::Joining { cluster, token, .. } = standing
             && cluster != ours
             && !self.is_of_older_cluster(from)
@@ -236,6 +247,12 @@ impl OtherClusters {
         from: NodeId,
         message: &PeerMessage,
     ) -> bool {
+        if let FormationState::Joining { cluster, .. } = cx.formation.standing()
+            && matches!(self.met.get(&from), Some(ForeignNode::Uncompared(theirs)) if theirs != cluster)
+        {
+            let is_admission = matches!(message, PeerMessage::Notice { notice: Notice::Noted { .. }, .. });
+            return is_admission || is_between_members(message);
+        }
         if !is_between_members(message) {
             return false;
         }
@@ -355,7 +372,9 @@ impl OtherClusters {
         let met = self.met.iter().filter(|(node, _)| self.has_met(**node, cx.now));
         let all = met.map(|(peer, stranger)| {
             let theirs = match stranger {
-                ForeignNode::OtherFounders(founders, _) => founders.clone(),
+                ForeignNode::OtherFounders(founders, _) | ForeignNode::Uncompared(founders) => {
+                    founders.clone()
+                }
                 ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => ours.clone(),
             };
             let is_older = is_older(cx, stranger);
@@ -395,6 +414,17 @@ impl Part for OtherClusters {
         if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.reports_at <= cx.now) {
             self.reports_at = cx.now + cx.election_timeout().min(MEMORY / 2);
             tell_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
+        }
+    }
+
+    /// Compares the founders that nodes have named so far, because they do not greet this node again.
+    fn handle_raft_started(&mut self, cx: &mut Context) {
+        let ours = cx.formation.standing().cluster();
+        self.met.retain(|_, node| !matches!(node, ForeignNode::Uncompared(theirs) if Some(&*theirs) == ours));
+        for node in self.met.values_mut() {
+            if let ForeignNode::Uncompared(theirs) = node {
+                *node = ForeignNode::OtherFounders(theirs.clone(), None);
+            }
         }
     }
 
@@ -461,7 +491,7 @@ fn tell_time(cx: &mut Context, to: NodeId) {
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
 fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
     match stranger {
-        ForeignNode::Joining(_) => None,
+        ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherFounders(founders, time) => {

@@ -284,3 +284,17 @@ fn node_that_has_begun_to_join_another_cluster_is_refused_until_it_has_a_new_dis
     assert_eq!(refused, [true, false]);
     assert_eq!(node.status().refusal, None);
 }
+
+#[test]
+fn joining_node_ignores_a_leader_with_other_founders() {
+    let mut node = start(crate::node::Durable::default(), Instant::ORIGIN);
+    settle(&mut node);
+    says(&mut node, 8, answer_of(&[8]));
+    says(&mut node, 9, answer_of(&[9]));
+    let index = LogIndex::new(5);
+    for from in [8, 9] {
+        let notice = Notice::Noted { begins: Some(index) };
+        says(&mut node, from, encoded(from, PeerMessage::Notice { to: id(1), token: None, notice }));
+    }
+    assert!(node.state.join.is_host(id(8), index));
+}
