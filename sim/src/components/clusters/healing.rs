@@ -1,0 +1,113 @@
+//! Heals the network, and checks the liveness rules. The configurations stay as wrong as they are.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::formation::VoterSet;
+use rivven_cluster::node::{Rejection, Reply};
+
+use super::fleet::Fleet;
+use super::host::{Link, address};
+use super::marks::Mark;
+use super::requests::is_revoked;
+
+/// Number of times that the rules are checked before a violation counts.
+const ROUNDS: usize = 20;
+
+pub(super) fn heal(fleet: &mut Fleet) {
+    fleet.isolated.clear();
+    fleet.correct_dns();
+    fleet.pass_millis(3000);
+    let mut violation = None;
+    for _ in 0..ROUNDS {
+        violation = check_leaders(fleet).or_else(|| check_members(fleet));
+        if violation.is_none() {
+            break;
+        }
+    }
+    assert_eq!(violation, None, "a healed fleet makes progress");
+}
+
+/// Each leader commits a command or yields. Of two connected clusters with different founders, at most one commits.
+fn check_leaders(fleet: &mut Fleet) -> Option<String> {
+    let asked: Vec<_> = fleet.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
+    fleet.pass_millis(2000);
+    let mut serving = Vec::new();
+    for (host, id) in asked {
+        let Some(process) = fleet.processes.get(&host) else { continue };
+        let version = process.node.cluster_state().rules().map_or(1, |rules| rules.version);
+        match fleet.replies.get(&id) {
+            Some(Reply::Done { .. }) => {
+                fleet.history.marks.add(Mark::Served, 1);
+                serving.push(host);
+            }
+            Some(Reply::Rejected(Rejection::YoungerCluster { .. })) => {
+                fleet.history.marks.add(Mark::Yielded, 1)
+            }
+            _ if !fleet.hosts[&host].binary.rules.versions().contains(&version) => {}
+            reply => return Some(format!("the leader on host {host} replies {reply:?}")),
+        }
+    }
+    let mut pairs = serving.iter().flat_map(|ours| serving.iter().map(move |theirs| (*ours, *theirs)));
+    let pair = pairs.find(|(ours, theirs)| have_met(fleet, *ours, *theirs))?;
+    Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"))
+}
+
+fn have_met(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
+    let is_linked = fleet.processes[&ours].links.values().any(|link| *link == Link::Up(theirs));
+    // After the leap of a recovery, a cluster may take any unknown ID for a lost member.
+    let is_recovered = |host| fleet.node(host).indexes().is_some_and(|it| it.last.value() > u32::MAX.into());
+    is_linked
+        && !is_recovered(ours)
+        && !is_recovered(theirs)
+        && !fleet.has_strangers
+        && founders(fleet, ours) != founders(fleet, theirs)
+        && listens(fleet, ours, theirs)
+        && listens(fleet, theirs, ours)
+}
+
+/// Returns whether a node has no reason to ignore another one.
+fn listens(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
+    let other = fleet.node(theirs).id();
+    fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&theirs].binary)
+        && !fleet.is_duplicate(other)
+        && !is_revoked(fleet, ours, other)
+        && fleet.node(ours).membership().is_some_and(|members| !members.removed().contains(&other))
+}
+
+/// Each request has its reply, and a connected quorum that agrees on its members has a leader.
+fn check_members(fleet: &Fleet) -> Option<String> {
+    for (host, process) in &fleet.processes {
+        if let Some(id) = process.pending.first() {
+            return Some(format!("host {host} does not reply to {id:?}"));
+        }
+        let node = &process.node;
+        let Some(members) = node.membership().filter(|members| members.is_voter(node.id())) else { continue };
+        let agrees = |peer: &u64| {
+            let other = fleet.node(*peer);
+            other.membership() == Some(members)
+                && other.lineage() == node.lineage()
+                && founders(fleet, *peer) == founders(fleet, *host)
+                && listens(fleet, *host, *peer)
+                && knows_address(fleet, *host, *peer)
+                && knows_address(fleet, *peer, *host)
+        };
+        let voters: BTreeSet<_> =
+            fleet.running().into_iter().filter(agrees).map(|peer| fleet.node(peer).id()).collect();
+        if members.is_quorum(&voters) && node.standing().is_some_and(|standing| standing.leader.is_none()) {
+            return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));
+        }
+    }
+    None
+}
+
+fn knows_address(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
+    let listed = fleet.node(ours).cluster_state().directory().iter();
+    listed
+        .filter(|(_, listing)| listing.address == address(theirs))
+        .map(|(node, _)| node)
+        .eq([fleet.node(theirs).id()])
+}
+
+fn founders(fleet: &Fleet, host: u64) -> Option<VoterSet> {
+    fleet.node(host).status().formation.cluster().cloned()
+}

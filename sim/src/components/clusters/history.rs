@@ -1,0 +1,81 @@
+//! The safety rules, which compare what a node does with what all nodes have done before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Event, Halt, Lineage, NodeMachine};
+
+use super::host::Host;
+use super::journal::Journal;
+use super::marks::Mark;
+use crate::components::Counts;
+
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) marks: Counts,
+    /// The lineages that nodes have reported.
+    pub(super) lineages: Vec<Lineage>,
+    /// Nodes that have reached themselves at their own addresses.
+    pub(super) proved: BTreeSet<NodeId>,
+    /// Each node with the voters to which it has durably pledged.
+    pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
+    removed: BTreeSet<NodeId>,
+    /// The command that was applied before each command.
+    predecessors: BTreeMap<u8, Option<u8>>,
+}
+
+impl History {
+    /// Checks a bootstrap state that a node writes.
+    pub(super) fn check_standing(&mut self, host: &Host, standing: &FormationState) {
+        let FormationState::Pledged(voters) = standing else { return };
+        let config = &host.config;
+        assert_eq!(voters.voters().len(), config.peers.len() + 1, "each listed peer is another founder");
+        if config.peers.is_empty() && !config.limits.address_cache_time.is_zero() {
+            assert!(self.proved.contains(&config.id), "a sole founder first reaches itself at its address");
+        }
+        self.pledges.insert((config.id, voters.voters().to_vec()));
+    }
+
+    pub(super) fn check_event(&mut self, event: &Event) {
+        if let Event::Formed { voters } = event {
+            let has_pledged = |voter: &NodeId| self.pledges.contains(&(*voter, voters.clone()));
+            assert!(voters.iter().all(has_pledged), "all founders have pledged to {voters:?}");
+            self.marks.add(Mark::Formed, 1);
+        } else if let Event::Membership(members) = event {
+            self.removed.extend(members.removed());
+        } else if *event == Event::TakenIn {
+            self.marks.add(Mark::Joined, 1);
+        }
+    }
+
+    pub(super) fn check_halt(&mut self, node: &NodeMachine<Journal>, halt: &Halt) {
+        if let Halt::Superseded(stop) = halt {
+            let is_later = node.lineage().is_some_and(|own| stop.by != own && stop.by.continues(&own));
+            assert!(is_later, "only a later generation of its own cluster stops a node");
+            self.marks.add(Mark::Superseded, 1);
+        } else if *halt == Halt::Removed {
+            assert!(self.removed.contains(&node.id()), "only a removed node halts as removed");
+            self.marks.add(Mark::Removed, 1);
+        } else {
+            assert!(matches!(halt, Halt::Outdated(_) | Halt::OtherRules(_)), "a node has halted: {halt}");
+        }
+    }
+
+    pub(super) fn check_state(&mut self, node: &NodeMachine<Journal>) {
+        node.assert_invariants();
+        if let Some(members) = node.membership() {
+            self.removed.extend(members.removed());
+        }
+        let mut previous = None;
+        for command in &node.state_machine().commands {
+            let known = *self.predecessors.entry(*command).or_insert(previous);
+            assert_eq!(known, previous, "node {} has mixed the logs of two clusters", node.id());
+            previous = Some(*command);
+        }
+        if let Some(swim) = node.gossip() {
+            let ip = swim.record().address.ip();
+            assert!(!ip.is_loopback() && !ip.is_unspecified(), "no other host reaches the address {ip}");
+        }
+    }
+}

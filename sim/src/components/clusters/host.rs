@@ -1,0 +1,40 @@
+//! A host, and the process that runs on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{PeerName, RequestId};
+use rivven_cluster::node::{Config, MemoryStorage, NodeMachine, StoreTask};
+
+use super::journal::Journal;
+
+/// Hosts are numbered from 1 to this.
+pub(super) const HOSTS: u64 = 6;
+
+/// What is installed on a host.
+#[derive(Clone)]
+pub(super) struct Host {
+    pub(super) config: Config,
+    pub(super) binary: Journal,
+    pub(super) disk: MemoryStorage,
+}
+
+pub(super) struct Process {
+    pub(super) node: NodeMachine<Journal>,
+    pub(super) links: BTreeMap<PeerName, Link>,
+    pub(super) tasks: Vec<StoreTask>,
+    /// Requests that have no reply yet.
+    pub(super) pending: BTreeSet<RequestId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Link {
+    /// The node has yet to learn the state.
+    Dialing,
+    Down,
+    /// The link leads to this host.
+    Up(u64),
+}
+
+pub(super) fn address(host: u64) -> PeerName {
+    format!("host{host}:9093").parse().expect("a valid name")
+}

@@ -1,0 +1,317 @@
+//! Draws what the operator does to the hosts, and the faults that strike them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rivven_cluster::driver::backup::{self, Backup};
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{
+    Config, Gossip, MemoryStorage, NodeInput, Owner, Partitioning, Storage as _, WriteBatch,
+};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::state_machine::Rules;
+use rivven_cluster::swim;
+
+use super::fleet::Fleet;
+use super::host::{HOSTS, Host, address};
+use super::journal::Journal;
+use super::tokens::Tokens;
+use super::{requests, strangers};
+use crate::cluster::world::identities::node_id;
+
+const STEPS: usize = 32;
+/// Number of requests, or of kinds of messages, in one step.
+const BURST: usize = 4;
+/// Number of steps without any leader after which a seed ends early.
+const LEADERLESS_STEPS_MAX: usize = 6;
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Request,
+    Enroll,
+    Strangers,
+    Join,
+    Found,
+    Isolate,
+    Misdirect,
+    Pause,
+    Kill,
+    Leave,
+    Restart(Edit),
+}
+
+/// What happens to a host between two processes.
+#[derive(Clone, Copy, Debug)]
+enum Edit {
+    Nothing,
+    Peers,
+    Binary,
+    Wipe,
+    Damage,
+    Recover,
+    Restore,
+}
+
+/// Each action with its weight. A seed uses only some of them, so that it repeats those often.
+const ACTIONS: [(Action, usize); 16] = [
+    (Action::Request, 8),
+    (Action::Enroll, 8),
+    (Action::Strangers, 2),
+    (Action::Join, 3),
+    (Action::Found, 1),
+    (Action::Isolate, 2),
+    (Action::Misdirect, 2),
+    (Action::Pause, 1),
+    (Action::Kill, 2),
+    (Action::Leave, 1),
+    (Action::Restart(Edit::Peers), 2),
+    (Action::Restart(Edit::Binary), 2),
+    (Action::Restart(Edit::Wipe), 1),
+    (Action::Restart(Edit::Damage), 2),
+    (Action::Restart(Edit::Recover), 2),
+    (Action::Restart(Edit::Restore), 1),
+];
+
+struct Operator<'a> {
+    fleet: &'a mut Fleet,
+    /// What the operator means to install on each host.
+    template: Host,
+    /// Percentage of the settings that differ from it.
+    mistakes: u64,
+    used_ids: BTreeSet<NodeId>,
+    tokens: Tokens,
+}
+
+/// Sets up one or two clusters, and takes the steps of a seed.
+pub(super) fn operate(fleet: &mut Fleet) {
+    let mut actions = vec![Action::Request, Action::Join, Action::Restart(Edit::Nothing)];
+    for (action, weight) in ACTIONS {
+        let one_in = if matches!(action, Action::Request | Action::Enroll) { 2 } else { 3 };
+        if fleet.draws.chance(1, one_in) {
+            actions.extend(vec![action; weight]);
+        }
+    }
+    let (template, mistakes) = (draw_template(fleet), fleet.pick(&[0, 0, 0, 10, 25]));
+    let mut operator =
+        Operator { fleet, template, mistakes, used_ids: BTreeSet::new(), tokens: Tokens::default() };
+    let founders = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
+    if operator.fleet.draws.chance(1, 3 * founders) {
+        let target = operator.fleet.draw_host();
+        operator.fleet.dns.insert(address(1), target);
+    }
+    operator.found(1, founders);
+    for host in founders + 1..=founders + operator.fleet.draws.below(3) {
+        operator.set_up(host, operator.next_id(), [address(1)].into());
+    }
+    if operator.fleet.draws.chance(1, 4) {
+        operator.found(HOSTS - 1, HOSTS);
+        actions.push(Action::Restart(Edit::Peers));
+    }
+    let calm = operator.fleet.pick(&[0, 4000, 9000]);
+    operator.fleet.pass_millis(calm);
+    let mut leaderless = 0;
+    for _ in 0..STEPS {
+        let millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
+        operator.fleet.pass_millis(millis);
+        if operator.fleet.draws.chance(1, 8) {
+            operator.fleet.correct_dns();
+        }
+        leaderless = if operator.fleet.leaders().is_empty() { leaderless + 1 } else { 0 };
+        if leaderless > LEADERLESS_STEPS_MAX {
+            return;
+        }
+        let action = operator.fleet.pick(&actions);
+        let is_message = matches!(action, Action::Request | Action::Enroll | Action::Strangers);
+        for _ in 0..if is_message { BURST } else { 1 } {
+            operator.act(action);
+        }
+    }
+}
+
+impl Operator<'_> {
+    fn act(&mut self, action: Action) {
+        let fleet = &mut *self.fleet;
+        let installed: Vec<u64> = fleet.hosts.keys().copied().collect();
+        let host = Some(fleet.draw_host())
+            .filter(|host| installed.contains(host))
+            .unwrap_or_else(|| fleet.pick(&installed));
+        let mut contacts = fleet.leaders();
+        if contacts.is_empty() || fleet.draws.chance(1, 6) {
+            contacts = fleet.running();
+        }
+        if contacts.is_empty() {
+            return self.restart(host, Edit::Nothing);
+        }
+        let contact = fleet.pick(&contacts);
+        let spare = (1..=HOSTS).find(|host| !fleet.processes.contains_key(host));
+        if fleet.draws.chance(1, 3) {
+            fleet.propose(contact);
+        }
+        fleet.narrate(host, format_args!("{action:?}"));
+        match (action, spare) {
+            (Action::Request, _) | (Action::Join | Action::Found, None) => requests::send(fleet, contact),
+            (Action::Enroll, _) => self.enroll(contact),
+            (Action::Strangers, _) => strangers::send(fleet, contact),
+            (Action::Join, Some(spare)) => self.set_up(spare, self.next_id(), [address(contact)].into()),
+            (Action::Found, Some(spare)) => self.found(spare, spare),
+            (Action::Isolate, _) if fleet.isolated.is_empty() => {
+                fleet.isolated = [host, fleet.draw_host()].into()
+            }
+            (Action::Isolate, _) => fleet.isolated.clear(),
+            (Action::Misdirect, _) => {
+                let target = fleet.draw_host();
+
+                fleet.dns.insert(address(host), target);
+                self.restart(host, Edit::Nothing);
+            }
+            (Action::Pause, _) => fleet.now = fleet.now + Duration::from_secs(fleet.pick(&[11, 31])),
+            (Action::Kill, _) => fleet.stop(host),
+            (Action::Leave, _) => fleet.give(contact, NodeInput::leave()),
+            (Action::Restart(edit), _) => self.restart(host, edit),
+        }
+    }
+
+    fn errs(&mut self) -> bool {
+        self.fleet.draws.chance(self.mistakes, 100)
+    }
+
+    fn next_id(&self) -> NodeId {
+        node_id(self.used_ids.last().map_or(1, |last| last.value() + 1))
+    }
+
+    fn found(&mut self, first: u64, last: u64) {
+        for host in first..=last {
+            self.set_up(
+                host,
+                self.next_id(),
+                (first..=last).filter(|peer| *peer != host).map(address).collect(),
+            );
+        }
+    }
+
+    /// Sends a request about tokens, and may start the node that it admits.
+    fn enroll(&mut self, contact: u64) {
+        if let Some((node, host)) = self.tokens.send(self.fleet, contact)
+            && !self.used_ids.contains(&node)
+            && self.fleet.draws.chance(1, 3)
+        {
+            self.set_up(host, node, [address(contact)].into());
+        }
+    }
+
+    /// Installs a new node.
+    fn set_up(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
+        self.used_ids.insert(id);
+        let mut new = self.template.clone();
+        new.config =
+            Config { id, address: address(host), peers, votes: self.fleet.draws.chance(2, 3), ..new.config };
+        if self.errs() {
+            new.config.peers.insert(address(self.fleet.draw_host()));
+        }
+        if self.errs() {
+            new.binary.rules = draw_rules(self.fleet);
+        }
+        if self.errs() {
+            new.config.partitioning = new.config.partitioning.xor(Some(Partitioning::default()));
+        }
+        self.fleet.install(host, new);
+    }
+
+    fn restart(&mut self, mut host: u64, edit: Edit) {
+        let errs = self.errs();
+        let fleet = &mut *self.fleet;
+        let mut edited = fleet.hosts[&host].clone();
+        // Without a lineage, the operator has to keep two clusters with the same founders apart.
+        let has_lineage = fleet.processes.get(&host).is_some_and(|process| process.node.lineage().is_some());
+        match edit {
+            Edit::Peers => {
+                edited.config.peers = (0..fleet.draws.below(3)).map(|_| address(fleet.draw_host())).collect()
+            }
+            Edit::Binary => {
+                edited.binary.rules = draw_rules(fleet);
+                edited.config.limits.feature_level_max = FEATURE_LEVEL;
+            }
+            Edit::Wipe => {
+                edited.disk = MemoryStorage::default();
+                if errs {
+                    edited.config.peers.clear();
+                }
+                if fleet.draws.chance(1, 2) {
+                    fleet.isolated = [host, fleet.draw_host()].into();
+                }
+            }
+            Edit::Damage => {
+                edited.disk = MemoryStorage::default();
+                let batch = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
+                edited.disk.write(&batch).expect("memory does not fail");
+                if fleet.draws.chance(1, 3) {
+                    edited.binary.rules = draw_rules(fleet);
+                }
+            }
+            Edit::Recover | Edit::Restore if has_lineage => {
+                begin_generation(fleet, &mut edited, edit);
+                if fleet.draws.chance(1, 2) {
+                    fleet.isolated = [host].into();
+                }
+                if fleet.draws.chance(1, 2) {
+                    host = fleet.draw_host();
+                    edited.config.address = address(host);
+                }
+            }
+            Edit::Nothing | Edit::Recover | Edit::Restore => {}
+        }
+        fleet.install(host, edited);
+    }
+}
+
+/// Recovers the disk of a member, or replaces it with its restored backup.
+fn begin_generation(fleet: &Fleet, host: &mut Host, edit: Edit) {
+    let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: host.config.id };
+    let durable = host.disk.recover().expect("memory does not fail");
+    if durable.standing.cluster().is_none() {
+        return;
+    }
+    if matches!(edit, Edit::Recover) {
+        let plan = durable.survive_at(owner.node, fleet.wall()).expect("a member can be recovered");
+        return host.disk.write(&plan.batch).expect("memory does not fail");
+    }
+    let mut file = Vec::new();
+    backup::back_up(&mut host.disk, &owner, &mut file).expect("a member can be backed up");
+    host.disk = MemoryStorage::default();
+    let backup = Backup::open(&file[..], &owner).expect("the backup is intact");
+    backup.at(fleet.wall()).restore(&mut host.disk).expect("an intact backup can be restored");
+}
+
+fn draw_template(fleet: &mut Fleet) -> Host {
+    let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
+    config.timing.heartbeat_interval = Duration::from_millis(160);
+    config.limits.founding_delay = Duration::from_millis(400);
+    config.limits.address_cache_time = Duration::from_secs(fleet.draws.below(2));
+    config.limits.replace_after = Duration::from_secs(fleet.pick(&[0, 2, 900]));
+    config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
+    config.limits.retained_entries = 2;
+    config.limits.feature_level_max =
+        fleet.pick(&[3, 4, 4, 4, 5, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
+    config.partitioning = fleet.draws.chance(1, 2).then(Partitioning::default);
+    config.gossip = fleet.draws.chance(1, 6).then(|| Gossip {
+        cluster: "sim".parse().expect("a valid name"),
+        address: fleet.pick(&["0.0.0.0:1", "[::]:1"]).parse().expect("a valid address"),
+        seeds: BTreeSet::new(),
+        zone: 0,
+        timing: swim::Timing::LAN,
+        datagram_max: 1000,
+    });
+    Host {
+        config,
+        binary: Journal { rules: draw_rules(fleet), commands: Vec::new() },
+        disk: MemoryStorage::default(),
+    }
+}
+
+fn draw_rules(fleet: &mut Fleet) -> Rules {
+    match fleet.pick(&["", "other", "journal", "journal", "journal"]) {
+        "" => Rules::default(),
+        name => Rules::new(name, fleet.pick(&[1..=1, 1..=2, 1..=3, 2..=3])),
+    }
+}

@@ -1,0 +1,117 @@
+//! Draws requests that change the members or the metadata, and checks that a node rejects those that it must.
+
+use rivven_cluster::access::{Change, Revocation};
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Caller, Reply, Request};
+use rivven_cluster::partition::metadata::{Command, NodeState, Recovery, TopicSpec};
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::raft::Step;
+use rivven_cluster::session::Proposal;
+use rivven_cluster::wire::codec;
+use serde::Serialize;
+
+use super::fleet::Fleet;
+use super::host::address;
+
+/// The prefix of a request to the node itself, and of its reply.
+pub(super) const ENVELOPE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+const CHANGE_POLICY: u32 = 16;
+
+pub(super) fn send(fleet: &mut Fleet, host: u64) {
+    let from = if fleet.draws.chance(1, 8) { Caller::Node(fleet.draw_node()) } else { Caller::Operator };
+    let request = draw(fleet, host);
+    let is_invalid = is_invalid(fleet, host, from, &request);
+    let id = fleet.ask(host, from, request.clone());
+    if is_invalid {
+        let reply = fleet.replies.get(&id);
+        assert!(
+            matches!(reply, Some(Reply::Rejected(_))),
+            "{request:?} of {from:?} was not rejected: {reply:?}"
+        );
+    }
+}
+
+/// Encodes a request to the node itself, whose type is private.
+pub(super) fn envelope(tag: u32, content: &impl Serialize) -> Request {
+    Request::QueryStale { query: [ENVELOPE, &codec::encode(&(tag, content))].concat().into() }
+}
+
+pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
+    fleet.node(host).cluster_state().policy().check_revocations(&Caller::Node(node).into()).is_err()
+}
+
+fn draw(fleet: &mut Fleet, host: u64) -> Request {
+    let node = fleet.draw_node();
+    let highest = fleet.hosts.values().map(|host| host.config.id.value()).max().unwrap_or_default();
+    let next = NodeId::new(highest + 1).expect("not zero");
+    let command = match fleet.draws.below(12) {
+        0..=3 => {
+            return Request::ChangeMembers((0..fleet.draws.between(1, 2)).map(|_| draw_step(fleet)).collect());
+        }
+        4 | 5 => {
+            let (node, address) = (fleet.pick(&[node, next]), address(fleet.draw_host()));
+            return Request::AddMember { node, address, votes: fleet.draws.chance(1, 2) };
+        }
+        6 => return Request::HandOver { to: Some(node) },
+        7 => return envelope(CHANGE_POLICY, &Change::Revoke(Revocation::Name(Caller::Node(next).into()))),
+        8 => {
+            let from = fleet.node(host).metadata().feature_level();
+            Command::SetFeatureLevel { from, to: from + 1 }
+        }
+        _ => {
+            let registered: Vec<NodeId> = fleet
+                .node(host)
+                .metadata()
+                .nodes()
+                .filter(|(_, record)| record.state == NodeState::Active)
+                .map(|(node, _)| node)
+                .collect();
+            let nodes: Vec<NodeId> = registered.into_iter().filter(|_| fleet.draws.chance(3, 4)).collect();
+            let replicas = nodes.len().try_into().expect("a few");
+            let name = format!("topic{}", fleet.draws.below(3));
+            let spec = TopicSpec {
+                name,
+                replicas,
+                min_in_sync: 1,
+                recovery: Recovery::Manual,
+                retention: Retention::default(),
+            };
+            Command::CreateTopic { spec, assignments: vec![nodes] }
+        }
+    };
+    Request::Propose(Proposal::Metadata(Box::new(command)))
+}
+
+fn draw_step(fleet: &mut Fleet) -> Step {
+    let step = fleet.pick(&[
+        Step::Remove,
+        Step::Remove,
+        Step::Remove,
+        Step::Promote,
+        Step::Promote,
+        Step::Demote,
+        Step::Suspend,
+    ]);
+    step(fleet.draw_node())
+}
+
+fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool {
+    let Some(members) = fleet.node(host).membership() else { return true };
+    if let Request::ChangeMembers(steps) = request {
+        let is_invalid = |step: &Step| match *step {
+            Step::Remove(node) => from != Caller::Operator && from != Caller::Node(node),
+            Step::Promote(node) | Step::Demote(node) => from != Caller::Operator || !members.contains(node),
+            Step::AddLearner(_) | Step::Suspend(_) => true,
+        };
+        steps.iter().any(is_invalid)
+    } else if let Request::AddMember { node, .. } = request {
+        from != Caller::Operator
+            || members.contains(*node)
+            || members.removed().contains(node)
+            || is_revoked(fleet, host, *node)
+    } else if let Request::HandOver { to: Some(node) } = request {
+        from != Caller::Operator || !members.is_voter(*node)
+    } else {
+        false
+    }
+}

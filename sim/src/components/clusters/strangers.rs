@@ -1,0 +1,158 @@
+//! Sends the messages of nodes that run on no host, and misplaced ones of those that do.
+//!
+//! None of them may stop or depose its recipient, and a crowd of senders must not make it dial without a limit.
+
+use bytes::Bytes;
+use rivven_cluster::directory::Listing;
+use rivven_cluster::formation::{self, FormationState, Refusal, VoterSet};
+use rivven_cluster::id::{BootId, LogIndex, NodeId, Token};
+use rivven_cluster::node::{CallId, Life, Message, NodeInput, Notice, Reply};
+use rivven_cluster::raft::{self, Body, Entry, Position};
+use rivven_cluster::session::ClusterTime;
+use rivven_cluster::wire::codec;
+use serde::Serialize;
+
+use super::fleet::Fleet;
+use super::host::address;
+use crate::cluster::world::identities::node_id;
+
+/// The first ID that no host gets.
+const STRANGER: u64 = 1000;
+/// More nodes than a node remembers.
+const CROWD: u64 = 66;
+/// The temporary peers, and the addresses of the hosts.
+const LINKS_MAX: usize = 32 + 6;
+
+// The tags of the private messages.
+const CONTROL: u32 = 6;
+const OLDER_CLUSTER: u32 = 11;
+const GREETING: u32 = 65;
+const SUPERSEDED: u32 = 66;
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Founders,
+    Lineage,
+    Heartbeat,
+    Announcement,
+    Verdict,
+    Superseded,
+    Dismissal,
+}
+
+pub(super) fn send(fleet: &mut Fleet, host: u64) {
+    let before = fleet.node(host).standing();
+    if !fleet.has_strangers {
+        meet_other_cluster(fleet, host);
+    }
+    fleet.has_strangers = true;
+    let kind = fleet.pick(&[
+        Kind::Founders,
+        Kind::Lineage,
+        Kind::Heartbeat,
+        Kind::Announcement,
+        Kind::Verdict,
+        Kind::Superseded,
+        Kind::Dismissal,
+    ]);
+    let senders = match kind {
+        Kind::Lineage if fleet.draws.chance(1, 3) => vec![fleet.node(host).id()],
+        Kind::Founders | Kind::Lineage | Kind::Heartbeat | Kind::Announcement => {
+            let count = fleet.pick(&[1, 1, 1, 1, 1, CROWD]);
+            (0..count).chain([0]).map(|number| node_id(STRANGER + number)).collect()
+        }
+        Kind::Verdict | Kind::Superseded => vec![fleet.draw_node()],
+        Kind::Dismissal => vec![fleet.node(host).id(), node_id(STRANGER)],
+    };
+    fleet.narrate(host, format_args!("{kind:?} from {senders:?}"));
+    let halted = fleet.node(host).status().halted;
+    for from in senders {
+        let Some(message) = draw(fleet, host, from, kind) else { return };
+        fleet.give(host, NodeInput::message(from, message.into()));
+        assert_eq!(fleet.node(host).standing(), before, "{kind:?} from {from} changes no role");
+        assert!(fleet.processes[&host].links.len() <= LINKS_MAX, "the links of a node are limited");
+    }
+    assert_eq!(fleet.node(host).status().halted, halted, "{kind:?} stops no node");
+}
+
+/// A member neither admits a node that is joining another cluster, nor forgets that cluster when it is refused there.
+fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
+    let (from, address) = (node_id(STRANGER), address(STRANGER));
+    let cluster = VoterSet::new([from].into()).expect("not empty");
+    let (to, token) = (fleet.node(host).id(), Token::new(1));
+    let own = fleet.node(host).status().formation;
+    if !matches!(own, FormationState::Formed(_)) {
+        return;
+    }
+    let (standing, next) = if fleet.draws.chance(1, 2) {
+        let listing = Listing { address, token, votes: true };
+        (
+            FormationState::Joining { cluster, token, repairs: false },
+            Message::Announce { listing, life: Life::New, proves: None },
+        )
+    } else {
+        let notice = Notice::Refused(Refusal::NotTakenIn { peer: from, reason: String::new() });
+        (FormationState::Formed(cluster), Message::Notice { to, token: Token::default(), notice })
+    };
+    let answer = Message::Formation(formation::Message::Answer { standing, names: None });
+    fleet.give(host, NodeInput::message(from, answer.into()));
+    let state = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
+    let before = state(fleet);
+    fleet.give(host, NodeInput::message(from, next.into()));
+    assert_eq!(state(fleet), before, "a node of another cluster changes neither the verdict nor the log");
+}
+
+fn draw(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Message> {
+    let node = fleet.node(host);
+    let (to, own, term, leads) =
+        (node.id(), node.lineage(), node.standing().map(|it| it.term), node.has_committed_in_its_term());
+    let founders = node.status().formation.cluster().cloned();
+    let (address, dialed) = (address(from.value()), address(host));
+    let mut lineages = fleet.history.lineages.clone();
+    lineages.push("00000000beef.0.0".parse().expect("a valid lineage"));
+    Some(match kind {
+        Kind::Founders => {
+            let formed = FormationState::Formed(VoterSet::new([from].into())?);
+            let standing =
+                if term.is_none() && fleet.draws.chance(1, 2) { FormationState::Fresh } else { formed };
+            Message::Formation(formation::Message::Greeting { standing, names: None, address })
+        }
+        Kind::Lineage => {
+            lineages.retain(|lineage| Some(*lineage) != own);
+            let (lineage, origin) = (fleet.pick(&lineages), fleet.draws.below(3));
+            let (founders, is_answer, knows_recipient) = (fleet.pick(&[None, founders]), false, true);
+            extension(
+                from,
+                GREETING,
+                &(lineage, origin, founders, address, dialed, is_answer, knows_recipient),
+            )
+        }
+        // Only a leader knows all members.
+        Kind::Heartbeat if !leads => return None,
+        Kind::Heartbeat => {
+            let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
+            let to = if fleet.draws.chance(1, 100) { from } else { to };
+            Message::Raft(raft::Message { to, term: term?.next(), body })
+        }
+        Kind::Announcement => {
+            let listing = Listing { address, token: Token::default(), votes: true };
+            Message::Announce { listing, life: Life::Member, proves: None }
+        }
+        Kind::Verdict => extension(from, OLDER_CLUSTER, &(fleet.draw_node(), fleet.draws.chance(1, 2))),
+        Kind::Superseded => {
+            lineages.retain(|lineage| own.is_none_or(|own| *lineage == own || !lineage.continues(&own)));
+            extension(from, SUPERSEDED, &fleet.pick(&lineages))
+        }
+        Kind::Dismissal => Message::Dismissed { node: to },
+    })
+}
+
+/// Encodes a message that [`Message`] has no variant for.
+fn extension(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
+    let content = codec::encode(&(CONTROL, ClusterTime::default(), tag, fields));
+    let reply = Reply::Entries(vec![Entry::of_command(Position::default(), content)]);
+    Message::Forwarded {
+        call: CallId { node: from, boot: BootId::new(1), number: 0 },
+        reply: Box::new(reply),
+    }
+}

@@ -1,0 +1,152 @@
+//! Draws requests about join tokens, and checks whom a leader admits. The types mirror the private ones of the node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Caller, Reply};
+use rivven_cluster::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::fleet::Fleet;
+use super::host::address;
+use super::marks::Mark;
+use super::requests::{ENVELOPE, envelope, is_revoked};
+
+const ENROLL: u32 = 2;
+const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
+
+type Key = [u8; 32];
+
+/// The neutral element of Ed25519. With this key, one constant signs every statement, so the world needs no signer.
+const TOKEN: Key = {
+    let mut key = [0; 32];
+    key[0] = 1;
+    key
+};
+
+#[derive(Clone, Debug, Serialize)]
+struct JoiningNode {
+    token: Key,
+    key: Key,
+    address: PeerName,
+    replaces: Option<NodeId>,
+}
+
+#[derive(Debug, Serialize)]
+enum Change {
+    Create { key: Key, authority: [u8; 20], uses: u32, lifetime: Duration },
+    Revoke(&'static str),
+    Admit(NodeId, JoiningNode),
+    Certify(NodeId, Vec<u8>),
+}
+
+#[derive(Debug, Serialize)]
+enum Request {
+    Change(Change),
+    Admit(JoiningNode),
+    Tokens,
+    Uncertified,
+    Preview(JoiningNode),
+    AdmitProved(JoiningNode, Vec<u8>),
+}
+
+/// The beginning of a response.
+#[derive(Debug, Deserialize, PartialEq)]
+enum Response {
+    Pending,
+    Done,
+    Refused,
+    Admitted(NodeId),
+    Tokens,
+    Uncertified,
+    Preview(Option<NodeId>),
+    NeedsProof,
+}
+
+#[derive(Default)]
+pub(super) struct Tokens {
+    /// Hosts that have confirmed the creation of the token.
+    created_at: BTreeSet<u64>,
+    last_host: Option<u64>,
+}
+
+impl Tokens {
+    /// Sends a request, and repeats it once if it is pending. Returns the ID and the host of a node that it admits.
+    pub(super) fn send(&mut self, fleet: &mut Fleet, contact: u64) -> Option<(NodeId, u64)> {
+        // A joining node often applies again from the same host.
+        let host = self.last_host.filter(|_| fleet.draws.chance(1, 2)).unwrap_or_else(|| fleet.draw_host());
+        self.last_host = Some(host);
+        let request = if self.created_at.contains(&contact) || fleet.draws.chance(1, 3) {
+            draw(fleet, host)
+        } else {
+            let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
+            Request::Change(Change::Create {
+                key: TOKEN,
+                authority: [0; 20],
+                uses: fleet.pick(&[2, 9]),
+                lifetime,
+            })
+        };
+        let mut response = ask(fleet, contact, &request)?;
+        if response == Response::Pending {
+            fleet.pass_millis(240);
+            response = ask(fleet, contact, &request)?;
+        }
+        if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
+            self.created_at.insert(contact);
+        }
+        let Response::Admitted(node) = response else { return None };
+        fleet.history.marks.add(Mark::Admitted, 1);
+        (!is_revoked(fleet, contact, node)).then_some((node, host))
+    }
+}
+
+fn draw(fleet: &mut Fleet, host: u64) -> Request {
+    let node = fleet.draw_node();
+    let (key, replaces) =
+        ([fleet.pick(&[1, 1, 1, 1, 2, 3]); 32], fleet.pick(&[None, Some(node), Some(node)]));
+    let newcomer = JoiningNode { token: TOKEN, key, address: address(host), replaces };
+    match fleet.draws.below(40) {
+        0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]))),
+        1 => Request::Change(Change::Admit(node, newcomer)),
+        2 | 3 => Request::Change(Change::Certify(node, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])])),
+        4 => Request::Tokens,
+        5..=7 => Request::Uncertified,
+        8..=10 => Request::Admit(newcomer),
+        11 | 12 => Request::AdmitProved(newcomer, vec![7; 64]),
+        13..=22 => Request::Preview(newcomer),
+        _ => Request::AdmitProved(newcomer, proof()),
+    }
+}
+
+fn proof() -> Vec<u8> {
+    [TOKEN, [0; 32]].concat()
+}
+
+/// Returns the checked response, or `None` if the node rejects the request.
+fn ask(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
+    let id = fleet.ask(host, Caller::Operator, envelope(ENROLL, request));
+    let Reply::Answer { answer, .. } = fleet.replies.get(&id)? else { return None };
+    let (response, _) = codec::decode_prefix(&answer[ENVELOPE.len()..]).expect("a response can be decoded");
+    let node = fleet.node(host);
+    let level = node.metadata().feature_level();
+    let is_valid = match request {
+        Request::Uncertified => true,
+        _ if level < 4 => false,
+        Request::Change(Change::Admit(..)) => false,
+        Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
+        Request::Admit(_) => level < 5,
+        Request::AdmitProved(_, given) => *given == proof(),
+        Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
+    };
+    let is_refused = matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
+    assert!(is_valid || is_refused, "{response:?} at level {level} to the invalid {request:?}");
+    let is_known = |id| node.membership().is_some_and(|members| members.has_known(id));
+    if let Response::Admitted(admitted) = response {
+        assert!(!is_known(admitted), "a joining node got the used ID {admitted}");
+    } else if let Response::Preview(Some(former)) = response {
+        assert!(is_known(former), "a joining node would replace the unknown node {former}");
+    }
+    Some(response)
+}
