@@ -278,8 +278,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             std::panic::resume_unwind(Box::new(INJECTED));
         }
         let bare = self.bare(command);
-        let answer = self.machine.try_apply(context, bare)?;
+        // A command can reach the disk although its commit fails.
         self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
+        let answer = self.machine.try_apply(context, bare)?;
         if let Some(executed) = &self.executed {
             let (index, version, command) = (context.index, context.version, Bytes::copy_from_slice(command));
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
