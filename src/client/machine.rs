@@ -233,7 +233,7 @@ impl ClientMachine {
 
     /// Sends a request, or ends it if its time is over.
     fn send(&mut self, id: u64) {
-        let Some(pending) = self.requests.get_mut(&id) else { return };
+        let pending = self.requests.get_mut(&id).expect("the request is pending");
         let to = match pending.call.begin(self.now, &mut self.nodes) {
             Ok(to) => to,
             Err(error) => return self.conclude(id, Err(error)),
@@ -256,11 +256,10 @@ impl ClientMachine {
     }
 
     fn set_timer(&mut self, id: u64, at: Instant) {
-        if let Some(pending) = self.requests.get_mut(&id) {
-            self.timers.remove(&(pending.timer, id));
-            pending.timer = at;
-            self.timers.insert((at, id));
-        }
+        let pending = self.requests.get_mut(&id).expect("the request is pending");
+        self.timers.remove(&(pending.timer, id));
+        pending.timer = at;
+        self.timers.insert((at, id));
     }
 
     fn answered(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
@@ -280,7 +279,7 @@ impl ClientMachine {
     }
 
     fn done(&mut self, id: u64, result: Result<Reply, ClientError>) {
-        let Some(pending) = self.requests.get_mut(&id) else { return };
+        let pending = self.requests.get_mut(&id).expect("the request is pending");
         match (&mut pending.kind, result) {
             (Kind::Alone(Request::Propose(Proposal::Open { lifetime })), Ok(Reply::Opened { session })) => {
                 let time = LeaseTime::new(*lifetime, pending.call.sent());
@@ -316,14 +315,13 @@ impl ClientMachine {
     }
 
     fn conclude(&mut self, id: u64, result: Result<Reply, ClientError>) {
-        if self.forget(id) {
-            self.outputs.push_back(ClientOutput::Done { id, result });
-        }
+        self.forget(id);
+        self.outputs.push_back(ClientOutput::Done { id, result });
     }
 
-    /// Removes a request. Returns whether there was one.
-    fn forget(&mut self, id: u64) -> bool {
-        let Some(pending) = self.requests.remove(&id) else { return false };
+    /// Removes a request, if it is pending.
+    fn forget(&mut self, id: u64) {
+        let Some(pending) = self.requests.remove(&id) else { return };
         self.timers.remove(&(pending.timer, id));
         if let Kind::InSession { session, number, .. } = pending.kind
             && let Some(open) = self.sessions.get_mut(&session)
@@ -334,7 +332,6 @@ impl ClientMachine {
             }
             self.freed.insert(session);
         }
-        true
     }
 
     fn advance(&mut self, now: Instant) {
@@ -366,7 +363,7 @@ impl Machine for ClientMachine {
             ClientInput::End { id, session, until } => {
                 self.execute(id, session, Bytes::new(), Some(Ticket::END), until);
             }
-            ClientInput::Cancel { id } => _ = self.forget(id),
+            ClientInput::Cancel { id } => self.forget(id),
             ClientInput::Answered { id, attempt, outcome } => self.answered(id, attempt, outcome),
         }
         self.assign_numbers();
@@ -375,7 +372,7 @@ impl Machine for ClientMachine {
     fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
         while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
-            let Some(pending) = self.requests.get(&id) else { return };
+            let pending = self.requests.get(&id).expect("a timer is removed with its request");
             if pending.sent_to.is_some() {
                 let lost = Err(Failure::Lost("no answer in time".to_owned()));
                 self.answered(id, pending.attempt, lost);

@@ -92,7 +92,9 @@ impl Replica {
             return false;
         }
         match fetched.answer {
-            Answer::Matches { high_watermark, start } => self.append_all(records, high_watermark, start),
+            Answer::Matches { high_watermark, start } => {
+                self.append_all(epoch, records, high_watermark, start)
+            }
             Answer::Diverges { epoch, end } => return self.truncate_to(epoch, end),
             Answer::OutOfRange { start } => self.restart(start),
             Answer::Refused(_) => {}
@@ -100,10 +102,10 @@ impl Replica {
         true
     }
 
-    fn append_all(&mut self, records: Vec<Batch>, high_watermark: Offset, start: Offset) {
+    fn append_all(&mut self, epoch: LeaderEpoch, records: Vec<Batch>, high_watermark: Offset, start: Offset) {
         self.note_shared_history();
         for batch in records {
-            if !self.follows(&batch) {
+            if !self.follows(epoch, &batch) {
                 self.stats.answers_malformed += 1;
                 return;
             }
@@ -116,9 +118,8 @@ impl Replica {
         self.trim(start);
     }
 
-    /// Returns whether a batch continues the log.
-    fn follows(&self, batch: &Batch) -> bool {
-        let Role::Follower { epoch, .. } = self.role else { return false };
+    /// Returns whether a batch from the leader of `epoch` continues the log.
+    fn follows(&self, epoch: LeaderEpoch, batch: &Batch) -> bool {
         let last = self.epochs.of_last_record(self.log.end);
         let is_next = batch.first == self.log.end && batch.count > 0;
         let fits = batch.first.value().checked_add(batch.count.into()).is_some();

@@ -115,7 +115,7 @@ impl Replica {
             }
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
+        let leader = self.role.leader_mut();
         let batch = Batch { first: self.log.end, epoch: leader.epoch, count, stamp, time, records };
         let (first, end) = (batch.first, batch.end());
         self.log.end = end;
@@ -137,7 +137,7 @@ impl Replica {
             _ if is_done => Ok(written.first),
             Err(_) => Err(ProduceError::NotEnoughReplicasAfterAppend),
             Ok(()) => {
-                let Role::Leader(leader) = &mut self.role else { return };
+                let leader = self.role.leader_mut();
                 let (first, end) = (written.first, written.end());
                 let place = leader.waiting.partition_point(|waiting| waiting.first <= first);
                 leader.waiting.insert(place, PendingWrite { request, first, end, is_leader_enough, until });
@@ -244,7 +244,7 @@ impl Replica {
     }
 
     fn note_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
-        let Role::Leader(leader) = &mut self.role else { return };
+        let leader = self.role.leader_mut();
         let before = leader.followers.get(&from).filter(|progress| progress.session == fetch.session);
         let start = Reported::next(before.map(|it| it.start), now, fetch.knows.1, self.log.start);
         let end = Reported::next(before.map(|it| it.end), now, fetch.at, self.log.end);
@@ -253,7 +253,7 @@ impl Replica {
 
     /// Notes the start of a follower that fetches no records, if its log has matched in this epoch.
     fn note_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
-        let Role::Leader(leader) = &mut self.role else { return };
+        let leader = self.role.leader_mut();
         if let Some(progress) = leader.followers.get_mut(&from).filter(|it| it.session == fetch.session) {
             let start = fetch.knows.1.max(progress.start.offset);
             progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
@@ -263,10 +263,11 @@ impl Replica {
 
     /// Proposes to add a follower to the ISR if it has caught up (KIP-497, KIP-903).
     fn propose_isr_expansion(&mut self, now: Instant, from: NodeId) {
-        let Role::Leader(leader) = &self.role else { return };
+        let leader = self.role.leader();
         let record = &self.view.partition;
-        let Some(progress) = leader.followers.get(&from) else { return };
-        let is_free = leader.proposal.is_none() && !record.in_sync.contains(&from) && !record.is_recovering;
+        let progress = leader.followers.get(&from).expect("the progress of the fetch was noted");
+        // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
+        let is_free = leader.proposal.is_none() && !record.in_sync.contains(&from);
         let is_there = self.view.is_active(from) && self.view.session(from) == Some(progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
@@ -287,7 +288,7 @@ impl Replica {
 
     /// Proposes the replicas in sync to the controller. From now on each of them counts for the high watermark.
     fn propose(&mut self, now: Instant, in_sync: Vec<NodeId>, voids_earlier: bool) {
-        let Role::Leader(leader) = &mut self.role else { return };
+        let leader = self.role.leader_mut();
         let session = |node: NodeId| Some((node, self.view.session(node)?));
         let alteration = Alteration {
             partition: self.id,
@@ -353,7 +354,7 @@ impl Replica {
     }
 
     fn propose_isr_shrink(&mut self, now: Instant) {
-        let Role::Leader(leader) = &self.role else { return };
+        let leader = self.role.leader();
         let is_long = |since: Instant| since + self.settings.lag_max <= now;
         let lags = |node: NodeId| {
             node != self.own && leader.lags_since(node, self.log.offsets()).is_some_and(is_long)
@@ -394,9 +395,8 @@ impl Replica {
             start = start.min(has.start.offset);
             end = end.min(has.end.offset);
         }
-        if let Role::Leader(leader) = &mut self.role {
-            leader.committed_start = leader.committed_start.max(Some(start));
-        }
+        let leader = self.role.leader_mut();
+        leader.committed_start = leader.committed_start.max(Some(start));
         if end > self.high_watermark {
             self.high_watermark = end;
             self.effects.push_back(Effect::Committed(end));

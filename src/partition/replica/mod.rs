@@ -268,6 +268,19 @@ enum Role {
     Idle,
 }
 
+impl Role {
+    /// Returns the state of a replica that is known to lead.
+    fn leader(&self) -> &Leader {
+        let Role::Leader(leader) = self else { unreachable!("the caller has checked the role") };
+        leader
+    }
+
+    fn leader_mut(&mut self) -> &mut Leader {
+        let Role::Leader(leader) = self else { unreachable!("the caller has checked the role") };
+        leader
+    }
+}
+
 /// The persisted state from which a replica starts.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Stored {

@@ -198,11 +198,10 @@ impl Producers {
     pub fn truncate(&mut self, end: Offset) {
         let mut changed: Vec<ProducerId> = self.last.split_off(&end).into_values().collect();
         // The last batch that begins before the end may reach beyond it.
-        changed.extend(self.last.iter().next_back().map(|(_, producer)| *producer));
+        changed.extend(self.last.pop_last().map(|(_, producer)| producer));
         for producer in changed {
             let Some(written) = self.of.get_mut(&producer) else { continue };
             written.retain(|batch| batch.end() <= end);
-            self.last.retain(|_, other| *other != producer);
             match written.back() {
                 Some(last) => drop(self.last.insert(last.first, producer)),
                 None => drop(self.of.remove(&producer)),

@@ -5,11 +5,12 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
+use super::Replicas;
+use super::due::Due as _;
 use super::hosted::{Consumer, Hosted, Reader, WaitCondition};
 use super::io::{Answer, Consume, PartitionRequestError, offset_error};
 use super::reading::RecordSource;
 use super::tail::length;
-use super::{Due as _, Replicas};
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::{Instant, WallSeconds};
@@ -114,8 +115,8 @@ impl Replicas {
 
     /// Handles the batches that were read from the disk for a consumer.
     pub(super) fn take_read(&mut self, id: PartitionId, request: RequestId, batches: Vec<Batch>) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        let Some(consumer) = hosted.consumers.get_mut(&request) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
+        let consumer = hosted.consumers.get_mut(&request).expect("the consumer waits");
         if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
             // The log was trimmed meanwhile. The consumer gets its error when the partition is next processed.
             return;
@@ -137,8 +138,8 @@ impl Replicas {
     }
 
     fn send_batches(&mut self, id: PartitionId, request: RequestId, mut batches: Vec<Batch>) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        let Some(consumer) = hosted.consumers.get_mut(&request) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
+        let consumer = hosted.consumers.get_mut(&request).expect("the consumer waits");
         let high_watermark = hosted.replica.high_watermark();
         // Reads return at least one batch, even one that is not committed. Those may still be lost, so they are not
         // sent.
@@ -163,8 +164,8 @@ impl Replicas {
         request: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        let Some(consumer) = hosted.consumers.remove(&request) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
+        let consumer = hosted.consumers.remove(&request).expect("the consumer waits");
         self.patience.remove(&(consumer.until, (request, id)));
         self.reply(request, answer);
     }

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use super::Replicas;
 use super::exchange::FENCING;
-use super::hosted::WaitCondition;
+use super::hosted::{Hosted, WaitCondition};
 use super::io::{Consume, PartitionRequestError, offset_error};
 use super::tombstones::Deleted;
 use crate::base::effort;
@@ -54,7 +54,7 @@ impl Replicas {
 
     /// Trims the log, and answers the request if that is committed.
     pub(super) fn delete_before(&mut self, id: PartitionId, request: RequestId, start: Offset) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
         let before = hosted.replica.log().start;
         if hosted.replica.trim(start) > before {
             return self.carry_out(id);
@@ -66,7 +66,7 @@ impl Replicas {
 
     /// Carries out a deletion of a replica.
     pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
         let tombstones = hosted.tombstones.trim(start, &hosted.producers, self.level >= FENCING);
         let before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
@@ -80,7 +80,7 @@ impl Replicas {
 
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
     pub(super) fn take_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
         let (log, mut end) = (hosted.replica.log(), Offset::default());
         let mut follows =
             |(_, it): &(_, Written)| it.count > 0 && core::mem::replace(&mut end, it.end()) <= it.first;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replicas;
-use super::hosted::SentFetch;
+use super::hosted::{Hosted, SentFetch};
 use super::io::Delivery;
 use super::traffic::Restart;
 use super::upstreams::Upstream;
@@ -29,7 +29,7 @@ impl Replicas {
                 return;
             }
         }
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
         if hosted.asked.is_some_and(|asked| (asked.leader, asked.fetch) == (leader, fetch)) {
             return;
         }
@@ -88,7 +88,7 @@ impl Replicas {
         if !is_asked || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;
         }
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
         if self.is_disk_full {
             // The query stays open, so it is repeated after the waiting time.
             if let Answer::OutOfRange { start } = fetched.answer {

@@ -67,6 +67,11 @@ impl Hosted {
         }
     }
 
+    /// Returns a replica that the caller has found earlier in the same step. Only a change of the metadata removes one.
+    pub(super) fn of(all: &mut BTreeMap<PartitionId, Hosted>, id: PartitionId) -> &mut Hosted {
+        all.get_mut(&id).expect("the partition has a replica on this node")
+    }
+
     /// Lets a fetch wait for records. It keeps the turn of the follower's previous one, and a disk read at the same offset.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
         let before = self.parked.remove(&follower);

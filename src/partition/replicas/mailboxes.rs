@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::due::Due as _;
 use super::exchange::{Addressed, Exchange, MailboxId, bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
 use crate::base::fair::FairQueue;
@@ -150,8 +151,11 @@ impl Mailboxes {
             return true;
         }
         let is_empty = |it: &Mailbox| it.polls.is_empty() && it.ready.is_empty() && it.open == 0;
-        let is_idle = self.timers.last().and_then(|(_, session)| self.of.get(session)).is_some_and(is_empty);
-        is_idle && self.timers.pop_last().and_then(|(_, session)| self.of.remove(&session)).is_some()
+        let idle = self.timers.last().filter(|(_, session)| self.of.get(session).is_some_and(is_empty));
+        let Some((_, session)) = idle else { return false };
+        self.of.remove(session);
+        self.timers.pop_last();
+        true
     }
 
     /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
@@ -277,9 +281,7 @@ impl Mailboxes {
 
     /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        while self.deadline().is_some_and(|at| at <= now)
-            && let Some((_, session)) = self.timers.pop_first()
-        {
+        while let Some((_, session)) = self.timers.pop_first_if_due(now) {
             if self.of.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
                 self.of.remove(&session);
             } else {

@@ -60,10 +60,12 @@
 //! | `window` | flow control for each follower, and probes for lost records |
 //! | `tail` | the in-memory cache of recent records |
 //! | `writing` | the life cycle of write batches |
+//! | `due` | sets of timers |
 //! | `wall` | a wall clock that ignores brief jumps |
 
 mod consuming;
 mod deleting;
+mod due;
 #[doc(hidden)]
 pub mod exchange;
 mod following;
@@ -87,6 +89,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use self::due::Due as _;
 use self::exchange::Exchanged;
 use self::hosted::{Hosted, PendingRead};
 use self::io::{Message, Output, PartitionRequestError};
@@ -325,7 +328,7 @@ impl Replicas {
         effort::spend(10);
         let mut is_removed = false;
         let has_changed = loop {
-            let Some(hosted) = self.hosted.get_mut(&id) else { return };
+            let hosted = Hosted::of(&mut self.hosted, id);
             let Some(effect) = hosted.replica.poll() else { break hosted.has_changed() };
             match effect {
                 Effect::Append(batch) => {
@@ -409,11 +412,10 @@ impl Replicas {
     /// Fires all timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some((_, id)) = self.timers.pop_first_if_due(now) {
-            if let Some(hosted) = self.hosted.get_mut(&id) {
-                hosted.timer = None;
-                hosted.replica.handle_timeout(now);
-                self.carry_out(id);
-            }
+            let hosted = self.hosted.get_mut(&id).expect("a timer is removed with its replica");
+            hosted.timer = None;
+            hosted.replica.handle_timeout(now);
+            self.carry_out(id);
         }
         self.retry_fetches(now);
         self.expire_consumers(now, EXPIRED_AT_ONCE);
@@ -647,20 +649,6 @@ impl Replicas {
         let waits = |hosted: &Hosted| hosted.consumers.len();
         let consumers: usize = self.hosted.values().map(waits).sum();
         assert_eq!(consumers, self.patience.len(), "a consumer waits once");
-    }
-}
-
-/// Removal of the earliest entry of a set of times, once it is due.
-trait Due {
-    type Item;
-    fn pop_first_if_due(&mut self, now: Instant) -> Option<Self::Item>;
-}
-
-impl<T: Copy + Ord> Due for BTreeSet<(Instant, T)> {
-    type Item = (Instant, T);
-
-    fn pop_first_if_due(&mut self, now: Instant) -> Option<(Instant, T)> {
-        if self.first().is_some_and(|(at, _)| *at <= now) { self.pop_first() } else { None }
     }
 }
 

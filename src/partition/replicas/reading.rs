@@ -47,12 +47,10 @@ impl Hosted {
 
 impl Replicas {
     pub(super) fn begin_read(&mut self, reader: Reader, read: Read) {
-        let Some(hosted) = self.hosted.get_mut(&read.partition) else { return };
+        let hosted = Hosted::of(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
         let (id, reserved) = (self.last_read, read.bytes);
-        if let Some(reading) = hosted.reading(reader) {
-            *reading = Some(id);
-        }
+        *hosted.reading(reader).expect("the reader waits") = Some(id);
         let asked = match reader {
             Reader::Follower(node) => {
                 self.windows.reserve(node, reserved);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::Replicas;
 use super::exchange::{EXCHANGES, FENCING};
-use super::hosted::{Parked, Reader};
+use super::hosted::{Hosted, Parked, Reader};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
 use super::tail::length;
@@ -37,7 +37,8 @@ impl Replicas {
         for (id, fetch) in fetches {
             needs_probe |= self.serve(now, from, id, fetch) == WindowProgress::Stalled;
         }
-        if needs_probe && let Some(session) = self.session {
+        if needs_probe {
+            let session = self.session.expect("only a registered process has replicas");
             let probe = self.windows.next_probe(session);
             self.send(from, Traffic::Probe(probe));
         }
@@ -176,8 +177,8 @@ impl Replicas {
 
     /// Sends a follower the records that were read for it.
     pub(super) fn send_read(&mut self, node: NodeId, id: PartitionId, records: Vec<Batch>) {
-        let Some(hosted) = self.hosted.get(&id) else { return };
-        let Some(parked) = hosted.parked.get(&node) else { return };
+        let hosted = Hosted::of(&mut self.hosted, id);
+        let parked = hosted.parked.get(&node).expect("the follower waits");
         let fetched = hosted.replica.serve_again(node, parked.fetch);
         if matches!(fetched.answer, Answer::Matches { .. }) {
             let delivery = self.respond(node, id, fetched, records);

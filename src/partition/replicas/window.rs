@@ -136,7 +136,7 @@ impl Windows {
 
     /// Makes room for this many bytes.
     pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
-        let Some(follower) = self.followers.get_mut(&node) else { return };
+        let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
         follower.bytes -= bytes;
         self.open.extend((!follower.waiting.is_empty()).then_some(node));
     }

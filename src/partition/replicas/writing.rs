@@ -83,7 +83,7 @@ impl Replicas {
     fn evict_tails(&mut self) {
         while self.tails.memory() > self.settings.tail_bytes {
             let first = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
-            let Some(Hosted { tail, replica, .. }) = first else { return };
+            let Hosted { tail, replica, .. } = first.expect("a tail is cleared with its replica");
             if !tail.forget_first(&mut self.tails, replica.log().durable) {
                 return;
             }
