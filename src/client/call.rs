@@ -219,7 +219,10 @@ impl Call {
                 return Next::Done(Ok(reply));
             }
             Err(Failure::TooLarge(length)) => {
-                return Next::Done(Err(Failure::TooLarge(length).into()));
+                // A node with a higher limit may have carried out an earlier attempt.
+                let error =
+                    if self.is_in_doubt() { self.give_up() } else { Failure::TooLarge(length).into() };
+                return Next::Done(Err(error));
             }
             Err(Failure::Lost(lost)) => (lost, true),
             Err(Failure::NotSent(failed)) => {
@@ -277,8 +280,7 @@ impl Call {
         };
         if !can_succeed || !continues {
             // Another node may have carried out an earlier attempt, although this one rejects the request.
-            let is_unknown = self.may_have_happened() && !self.is_read;
-            return Next::Done(Err(if is_unknown { self.give_up() } else { rejection.into() }));
+            return Next::Done(Err(if self.is_in_doubt() { self.give_up() } else { rejection.into() }));
         }
         if self.refusals.are_final() || (rejection == Rejection::Busy && self.is_too_late(now)) {
             return Next::Done(Err(self.give_up()));
@@ -308,17 +310,21 @@ impl Call {
     /// Returns the error for a request that is not retried again.
     fn give_up(&self) -> ClientError {
         let reason = self.attempts.reason();
-        let is_unknown = self.may_have_happened() && !self.is_read;
-        if is_unknown {
+        if self.is_in_doubt() {
             return ClientError::Unknown(reason);
         }
         self.refusals.denial().cloned().unwrap_or(ClientError::Unavailable(reason))
     }
 
+    /// Returns whether an attempt may have changed the state of the cluster.
+    fn is_in_doubt(&self) -> bool {
+        self.may_have_happened() && !self.is_read
+    }
+
     /// Returns the error for a request whose client was closed.
     #[cfg(feature = "quic-base")]
     pub(crate) fn closed(&self) -> ClientError {
-        if self.may_have_happened() && !self.is_read { self.give_up() } else { ClientError::Closed }
+        if self.is_in_doubt() { self.give_up() } else { ClientError::Closed }
     }
 
     /// Returns whether the request changes nothing.
@@ -524,6 +530,15 @@ mod tests {
             ),
             "the first attempt may have been carried out"
         );
+    }
+
+    #[test]
+    fn retry_that_is_too_large_leaves_the_outcome_unknown() {
+        let ticket = Ticket { session: LogIndex::new(5), number: 1, oldest: 1 };
+        let mut once = call(&Request::Propose(Proposal::Once { ticket, command: Bytes::from("a") }));
+        assert_eq!(once.answered(NOW, &name(1), Ok(Reply::Unknown), &mut nodes()), Next::Pause);
+        let next = once.answered(NOW, &name(2), Err(Failure::TooLarge(9)), &mut nodes());
+        assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))), "{next:?}");
     }
 
     #[test]
