@@ -186,6 +186,8 @@ pub(super) enum WaitCondition {
 pub(super) struct PendingRead {
     pub(super) partition: PartitionId,
     pub(super) from: Offset,
+    /// Offset from which the disk may have records that were truncated.
+    pub(super) disk_end: Offset,
     pub(super) life: u64,
     pub(super) truncations: u64,
     pub(super) reader: Reader,

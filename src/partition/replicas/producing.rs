@@ -145,6 +145,14 @@ impl Replicas {
                 return Err(PartitionRequestError::NotAvailable);
             }
             Sequel::Next | Sequel::Gap { .. } => {
+                let log = hosted.replica.log();
+                // Followers reject a batch whose offsets overflow.
+                if hosted.replica.leads().is_some() && log.end.value().checked_add(count.into()).is_none() {
+                    return Err(PartitionRequestError::OutOfRange {
+                        start: log.start,
+                        end: hosted.replica.high_watermark(),
+                    });
+                }
                 let produce = replica::Produce { request, acks, until, count, stamp, time, records };
                 hosted.replica.produce(produce);
             }

@@ -63,7 +63,11 @@ impl Replicas {
         }
         let (life, truncations) = (hosted.life, hosted.replica.truncations());
         let Read { partition, from, .. } = read;
-        self.reads.insert(id, PendingRead { partition, from, life, truncations, reader, reserved, asked });
+        let disk_end = hosted.replica.log().durable;
+        self.reads.insert(
+            id,
+            PendingRead { partition, from, disk_end, life, truncations, reader, reserved, asked },
+        );
         self.later_reads.push_back((id, read));
         self.read_next();
     }
@@ -93,13 +97,21 @@ impl Replicas {
     }
 
     /// Handles the result of a disk read.
-    pub fn handle_read(&mut self, id: ReadId, batches: Vec<Batch>) {
-        let Some(PendingRead { partition, truncations, reader, .. }) = self.end_read(id) else { return };
+    pub fn handle_read(&mut self, id: ReadId, mut batches: Vec<Batch>) {
+        let Some(PendingRead { partition, disk_end, truncations, reader, .. }) = self.end_read(id) else {
+            return;
+        };
         self.touched.insert(partition);
         if self.replica(partition).is_none_or(|replica| replica.truncations() != truncations)
             || batches.is_empty()
         {
             return;
+        }
+        // The read may have overtaken the write of a truncation within this batch.
+        if let Some(last) =
+            batches.last_mut().filter(|last| (last.first.plus(1)..last.end()).contains(&disk_end))
+        {
+            last.count = u32::try_from(disk_end.value() - last.first.value()).unwrap_or(last.count);
         }
         match reader {
             Reader::Follower(node) => self.send_read(node, partition, batches),

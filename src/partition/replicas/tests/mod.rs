@@ -19,6 +19,7 @@ use crate::partition::retention::Retention;
 mod attacks;
 mod deletion;
 mod exchanges;
+mod forged;
 mod links;
 mod reading;
 mod retention;
