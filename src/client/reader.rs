@@ -345,6 +345,21 @@ mod tests {
     use crate::base::id::TopicId;
 
     #[test]
+    fn position_of_another_cluster_stops_the_reader() {
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let mut position = RecordPosition::new(partition, Offset::new(5));
+        position.bind(Some(ClusterId::new(1)));
+        let nothing = Ok(Answer::Consumed { batches: Vec::new(), high_watermark: Offset::new(5) });
+        let step = Reader::resume(position).advance(
+            Some(ClusterId::new(2)),
+            partition,
+            LeaderEpoch::new(1),
+            &nothing,
+        );
+        assert!(matches!(step, ReaderStep::Stopped(Discontinuity::Replaced, _)));
+    }
+
+    #[test]
     fn position_is_validated_again_in_a_new_leader_epoch() {
         let (partition, end) = (PartitionId { topic: TopicId::new(1), number: 0 }, Offset::new(5));
         let offsets =

@@ -114,3 +114,13 @@ fn lost_reply_or_new_mailbox_fails_all_open_questions() {
         assert_eq!(lost.count(), 3);
     }
 }
+
+#[test]
+fn queued_questions_fail_if_the_node_is_unreachable() {
+    let mut channel = channel(Direction::Read, 3, &idle_read());
+    let failure = Failure::NotSent("no connection".to_owned());
+    channel.fail_queued(&failure);
+    let outcomes: Vec<_> = core::iter::from_fn(|| channel.poll()).map(|(_, outcome)| outcome).collect();
+    assert_eq!(outcomes, vec![(None, Err(failure)); 3]);
+    assert!(sent(&mut channel).is_empty());
+}

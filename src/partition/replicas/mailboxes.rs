@@ -322,6 +322,49 @@ mod tests {
     use crate::partition::replicas::exchange::Question;
     use crate::partition::replicas::io::{Consume, PartitionRequest};
 
+    const NOW: Instant = Instant::ORIGIN;
+
+    fn question() -> Addressed {
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        Addressed {
+            partition,
+            epoch: LeaderEpoch::new(1),
+            question: Question::Plain(PartitionRequest::Offsets),
+        }
+    }
+
+    /// Returns whether a node with room for one session admits an exchange with this many questions.
+    fn admits(mailboxes: &mut Mailboxes, session: u64, count: usize) -> bool {
+        let exchange =
+            Exchange { session, bytes: 1, wait: WAIT_MAX, questions: vec![(0, question()); count] };
+        mailboxes.admit(NOW, None, 1, RequestId::new(1), &exchange)
+    }
+
+    #[test]
+    fn questions_are_limited_per_exchange_and_per_session() {
+        let mut mailboxes = Mailboxes::default();
+        assert!(!admits(&mut mailboxes, 7, questions_max() + 1));
+        assert!(admits(&mut mailboxes, 7, questions_max()));
+        for _ in 0..OPEN_MAX {
+            mailboxes.open(7, 0, &question());
+        }
+        assert!(!admits(&mut mailboxes, 7, 1));
+        assert!(admits(&mut mailboxes, 7, 0), "the client can still collect its answers");
+    }
+
+    #[test]
+    fn mailbox_with_an_exchange_or_an_answer_is_not_evicted() {
+        let mut mailboxes = Mailboxes::default();
+        assert!(admits(&mut mailboxes, 7, 1));
+        let request = mailboxes.open(7, 0, &question());
+        assert_eq!(mailboxes.next_admitted(NOW), None);
+        assert!(!admits(&mut mailboxes, 8, 0));
+        mailboxes.handle_timeout(NOW + WAIT_MAX);
+        assert_eq!(mailboxes.next_admitted(NOW + WAIT_MAX), None);
+        assert_eq!(mailboxes.deliver(request, Err(PartitionRequestError::Busy)), None);
+        assert!(!admits(&mut mailboxes, 8, 0));
+    }
+
     #[test]
     fn surplus_exchanges_wait_only_while_the_disk_reads_for_their_session() {
         let (mut mailboxes, now) = (Mailboxes::default(), Instant::ORIGIN);
