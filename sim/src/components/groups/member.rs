@@ -19,8 +19,14 @@ const HAND_OVER: u64 = 1500;
 /// Interval at which a member looks at its timers and at the topic, in milliseconds.
 const TICK: u64 = 150;
 
+impl Member {
+    fn reads_any(&self) -> bool {
+        self.readers.iter().any(|(number, (token, _))| self.group.reads(*number, *token))
+    }
+}
+
 impl World {
-    fn instant(&self) -> Instant {
+    pub(super) fn instant(&self) -> Instant {
         Instant::ORIGIN + Duration::from_millis(self.now)
     }
 
@@ -144,10 +150,12 @@ impl World {
                 }
                 GroupOutput::Stop(number) => drop(member.readers.remove(&number)),
                 GroupOutput::Committed(_) => {
+                    member.group.put_back();
                     member.is_working = false;
                     member.group.handle(self.instant(), GroupInput::Finished);
                 }
                 GroupOutput::Ended(result) => {
+                    assert!(!member.reads_any(), "a member reads after its end");
                     assert!(result.is_ok() || self.has_failures, "a member has ended with {result:?}");
                     if let Ok(()) = &result {
                         self.mark(Mark::Left);
@@ -165,9 +173,14 @@ impl World {
             return;
         }
         if member.is_leaving {
-            return member.group.handle(self.instant(), GroupInput::Leave);
+            member.group.handle(self.instant(), GroupInput::Leave);
+            assert!(!member.reads_any(), "a member reads while it leaves");
+            return;
         }
-        let Some(records) = member.group.take() else { return };
+        let is_at_end = member.group.is_at_end();
+        let most = if self.works_in_pieces { 4 } else { usize::MAX };
+        let Some(records) = member.group.take_at_most(most) else { return };
+        assert!(!is_at_end, "a member at the end of its partitions had records");
         member.is_working = true;
         if self.has_failures && self.now < FAULTS_UNTIL && self.random.chance(1, 40) {
             return self.queue.push(self.now + 2 * HAND_OVER, (session, Event::Worked(records)));
@@ -176,6 +189,16 @@ impl World {
     }
 
     fn finish(&mut self, member: &mut Member, worked: GroupRecords) {
+        let number = worked.position.partition().number;
+        let has_reader = member.readers.get(&number).is_some_and(|(token, _)| *token == worked.token);
+        assert_eq!(
+            member.group.reads(number, worked.token),
+            has_reader,
+            "whether partition {number} is read"
+        );
+        if self.works_in_pieces && member.group.has_work() {
+            return self.finish_piece(member, &worked);
+        }
         let values = worked.records.into_iter().map(|consumed| consumed.record.value);
         if !member.group.has_work() {
             assert!(self.has_failures, "a partition was given up before its records were finished");

@@ -3,7 +3,7 @@
 //! The members run the production `Group` and `Reader` machines and the production key-value store. The cluster is a
 //! model, so a seed takes milliseconds. Members join, leave, crash, pause and lose their sessions. Leaders change,
 //! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. One
-//! seed in three has no failures.
+//! seed in three has no failures, and in one of five the applications process their records in pieces.
 //!
 //! | Invariant | Applies |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | A partition has one owner, and the final assignments differ in size by at most one. | always |
 
 mod member;
+mod pieces;
 mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,7 @@ marks! {
     Replaced "a topic was created again",
     Rejected "a transaction of a member was rejected",
     Slow "a slow program lost its partition",
+    Unawaited "an application did not wait for its commit",
     Left "a member left in order",
 }
 
@@ -74,6 +76,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         narrates,
         has_failures: random.chance(2, 3),
         commits_results: random.chance(1, 2),
+        works_in_pieces: Seed::new(seed).stream("pieces", 0).chance(1, 5),
         random,
         queue: Queue::default(),
         map: KeyValue::default(),
@@ -98,6 +101,7 @@ struct World {
     has_failures: bool,
     /// Whether programs commit a result with each record.
     commits_results: bool,
+    works_in_pieces: bool,
     /// Events of members, by their sessions.
     queue: Queue<(LogIndex, Event)>,
     map: KeyValue,

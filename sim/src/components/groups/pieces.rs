@@ -1,0 +1,53 @@
+//! An application that finishes or commits its records in pieces, and does not always wait for a commit.
+
+use rivven_cluster::client::{GroupInput, GroupRecords};
+use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Test, Transaction};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::primitives::{to_u64, to_usize};
+
+use super::{FAULTS_UNTIL, Mark, Member, RESULT, World};
+
+/// A key that is never written.
+const ABSENT: &str = "absent";
+
+impl World {
+    /// Processes the first records of those that were taken, and puts the others back.
+    pub(super) fn finish_piece(&mut self, member: &mut Member, worked: &GroupRecords) {
+        let is_erratic = self.now < FAULTS_UNTIL;
+        let all = worked.records.len();
+        let count = if is_erratic { to_usize(self.random.between(0, to_u64(all))) } else { all };
+        let offset = worked.records.get(count).map_or(worked.position.offset(), |next| next.offset);
+        let values = worked.records[..count].iter().map(|consumed| consumed.record.value.clone());
+        if self.random.chance(1, 2) {
+            for value in values {
+                assert!(
+                    self.done.insert(value.clone()) || self.has_failures,
+                    "record {value:?} came twice without a failure"
+                );
+                if self.has_failures {
+                    self.may_repeat.insert(value);
+                }
+            }
+            member.group.finish_before(self.instant(), offset);
+        } else {
+            let then = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
+            let mut changes = Transaction { then, ..Transaction::new() };
+            if self.random.chance(1, 8) {
+                changes.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT));
+            }
+            if is_erratic && self.random.chance(1, 8) {
+                changes = changes.when(ABSENT, Test::Present);
+            }
+            member.group.commit_before(self.instant(), offset, changes);
+            if self.random.chance(1, 2) {
+                return;
+            }
+            self.mark(Mark::Unawaited);
+        }
+        if member.is_leaving {
+            member.group.handle(self.instant(), GroupInput::Leave);
+        }
+        member.group.put_back();
+        member.is_working = false;
+    }
+}
