@@ -1,0 +1,279 @@
+//! Simulates one `ClientMachine` whose attempts end with arbitrary outcomes, which may be late, duplicated or missing.
+//!
+//! The application also uses sessions that have ended, cancels requests, and sends commands that are too large. The invariants:
+//!
+//! * Each request that is not cancelled completes once, by its deadline.
+//! * A command that may have been applied is retried only under the same number, and is never reported as not applied.
+//! * A session gives each number to one command. A command that is too large is never sent.
+//! * An outcome that the client does not wait for has no effect.
+//! * A retry follows a pause, unless it has a new number or was redirected to another node.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
+use rivven_cluster::id::{LogIndex, PeerName};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Rejection, Reply, Request};
+use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::raft::Position;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::session::Proposal;
+use rivven_cluster::time::Instant;
+
+use super::{Component, Counts, Outcome};
+use crate::cluster::observe::coverage::marks;
+use crate::kit::runtime::panics::caught;
+
+const STEPS: u64 = 400;
+const TIMEOUT_MILLIS_MAX: u64 = 3000;
+/// Length of a command that fits into no request.
+const TOO_LARGE: usize = 64 << 20;
+
+marks! {
+    Applied "a command was applied",
+    Retried "a command that may have been applied was retried",
+    Expired "a request found its session expired",
+    Ignored "a late or duplicated outcome was ignored",
+}
+
+/// The world of one client's requests.
+pub struct Calls;
+
+impl Component for Calls {
+    fn command(&self) -> String {
+        "calls".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut world = World {
+            random: Seed::new(seed).stream("calls", 0),
+            narrates,
+            marks: Counts::default(),
+            now: Instant::ORIGIN,
+            client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
+            session: LogIndex::new(1),
+            pending: BTreeMap::new(),
+            in_flight: Vec::new(),
+            numbers: BTreeMap::new(),
+        };
+        let violation = caught(|| world.run()).err();
+        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    }
+}
+
+struct World {
+    random: Stream,
+    narrates: bool,
+    marks: Counts,
+    now: Instant,
+    client: ClientMachine,
+    /// The session that was opened last.
+    session: LogIndex,
+    pending: BTreeMap<u64, Pending>,
+    in_flight: Vec<Attempt>,
+    /// The request that has each number of each session.
+    numbers: BTreeMap<(LogIndex, u64), u64>,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Kind {
+    Query,
+    Open,
+    Command,
+    InSession,
+    /// The renewal or the end of a session.
+    Lease,
+}
+
+struct Pending {
+    kind: Kind,
+    until: Instant,
+    /// Number of the attempt without an outcome.
+    awaited: Option<u64>,
+    /// Destination of the last attempt.
+    sent_to: Option<PeerName>,
+    /// Time of the last outcome that calls for a pause.
+    paused_at: Option<Instant>,
+    may_be_applied: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Attempt {
+    id: u64,
+    attempt: u64,
+    kind: Kind,
+}
+
+impl World {
+    fn run(&mut self) {
+        for id in 0..STEPS {
+            match self.random.below(40) {
+                0..10 => self.begin(id),
+                10 => {
+                    let id = id.saturating_sub(self.random.below(10));
+                    self.pending.remove(&id);
+                    self.handle(ClientInput::Cancel { id });
+                }
+                11..32 if !self.in_flight.is_empty() => self.answer(),
+                _ => {
+                    let millis = self.random.below(60);
+                    self.pass(millis);
+                }
+            }
+        }
+        self.pass(TIMEOUT_MILLIS_MAX);
+        assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
+    }
+
+    fn begin(&mut self, id: u64) {
+        let until = self.now + Duration::from_millis(self.random.below(TIMEOUT_MILLIS_MAX));
+        let session = LogIndex::new(self.session.value() - u64::from(self.random.chance(1, 4)));
+        let ask = |request| ClientInput::Ask { id, request, until };
+        let execute = |command| ClientInput::Execute { id, session, command, until };
+        let (kind, input) = match self.random.below(20) {
+            0..2 => (Kind::Query, ask(Request::Query { query: "query".into() })),
+            2..4 => (Kind::Command, ask(Request::Propose(Proposal::Command("command".into())))),
+            4..7 => {
+                let lifetime = Duration::from_millis(self.random.between(1, 2000));
+                (Kind::Open, ask(Request::Propose(Proposal::Open { lifetime })))
+            }
+            7..9 => (Kind::Lease, execute(Bytes::new())),
+            9 => (Kind::Lease, ClientInput::End { id, session, until }),
+            10 if self.random.chance(1, 20) => (Kind::InSession, execute(vec![0; TOO_LARGE].into())),
+            _ => (Kind::InSession, execute("command".into())),
+        };
+        self.pending.insert(
+            id,
+            Pending { kind, until, awaited: None, sent_to: None, paused_at: None, may_be_applied: false },
+        );
+        self.handle(input);
+    }
+
+    fn answer(&mut self) {
+        let place = to_usize(self.random.below(to_u64(self.in_flight.len())));
+        let is_duplicated = self.random.chance(1, 8);
+        let Attempt { id, attempt, kind } =
+            if is_duplicated { self.in_flight[place] } else { self.in_flight.swap_remove(place) };
+        let outcome = self.any_outcome(kind);
+        if self.narrates {
+            println!("{:?} attempt {attempt} of request {id}: {outcome:?}", self.now);
+        }
+        if let Some(pending) = self.pending.get_mut(&id).filter(|it| it.awaited == Some(attempt)) {
+            pending.awaited = None;
+            pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
+            let is_redirect = matches!(
+                &outcome,
+                Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) if *address != pending.sent_to
+            );
+            if !is_redirect && outcome != Ok(Reply::Expired) {
+                pending.paused_at = Some(self.now);
+            }
+            return self.handle(ClientInput::Answered { id, attempt, outcome });
+        }
+        let deadline = self.client.deadline();
+        self.client.handle(self.now, ClientInput::Answered { id, attempt, outcome });
+        assert_eq!(
+            (self.client.poll(), self.client.deadline()),
+            (None, deadline),
+            "a stale outcome had an effect"
+        );
+        self.marks.add(Mark::Ignored, 1);
+    }
+
+    fn any_outcome(&mut self, kind: Kind) -> Result<Reply, Failure> {
+        // The client does not know the last of these addresses.
+        let other = address(self.random.below(4));
+        Ok(match self.random.below(22) {
+            0 => return Err(Failure::NotSent(format!("{other} is unreachable"))),
+            1 => return Err(Failure::Refused("unknown issuer".to_owned())),
+            2 => return Err(Failure::Lost("the connection broke".to_owned())),
+            3 => return Err(Failure::TooLarge(TOO_LARGE)),
+            4 => Reply::Unknown,
+            5..8 => Reply::Rejected(Rejection::NotLeader { leader: None, address: Some(other) }),
+            8 => Reply::Rejected(Rejection::Halted),
+            9 => Reply::Rejected(Rejection::Busy),
+            10 => Reply::Rejected(Rejection::TooLarge { length: 2, limit: 1 }),
+            11 => Reply::Rejected(Rejection::Forbidden),
+            12..14 => Reply::Expired,
+            _ if kind == Kind::Open => {
+                self.session = self.session.next();
+                Reply::Opened { session: self.session }
+            }
+            _ => Reply::Done { at: Position::default(), answer: Bytes::new() },
+        })
+    }
+
+    fn pass(&mut self, millis: u64) {
+        self.now = self.now + Duration::from_millis(millis);
+        self.client.handle_timeout(self.now);
+        self.drain();
+        assert!(self.pending.values().all(|it| self.now < it.until), "a request outlasts its deadline");
+    }
+
+    fn handle(&mut self, input: ClientInput) {
+        self.client.handle(self.now, input);
+        self.drain();
+    }
+
+    fn drain(&mut self) {
+        while let Some(output) = self.client.poll() {
+            if self.narrates {
+                println!("{:?} {output:?}", self.now);
+            }
+            match output {
+                ClientOutput::Send { id, attempt, to, request } => self.on_send(id, attempt, to, &request),
+                ClientOutput::Done { id, result } => self.on_done(id, &result),
+            }
+        }
+    }
+
+    fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
+        let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
+        assert_eq!(pending.awaited.replace(attempt), None, "request {id} has two attempts in flight");
+        pending.sent_to = Some(to);
+        assert_ne!(pending.paused_at, Some(self.now), "request {id} was repeated without a pause");
+        assert!(
+            pending.kind != Kind::Command || !pending.may_be_applied,
+            "command {id} may be applied twice"
+        );
+        if let (Kind::InSession, Request::Propose(Proposal::Once { ticket, command })) =
+            (pending.kind, request)
+        {
+            assert!(command.len() < TOO_LARGE, "command {id} is too large to be sent");
+            match self.numbers.insert((ticket.session, ticket.number), id) {
+                Some(owner) => assert_eq!(owner, id, "two commands share {ticket:?}"),
+                None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
+            }
+            self.marks.add(Mark::Retried, u64::from(pending.may_be_applied));
+        }
+        self.in_flight.push(Attempt { id, attempt, kind: pending.kind });
+    }
+
+    fn on_done(&mut self, id: u64, result: &Result<Reply, ClientError>) {
+        let pending = self.pending.remove(&id).expect("only a pending request completes");
+        let is_command = matches!(pending.kind, Kind::Command | Kind::InSession);
+        let may_be_applied = pending.may_be_applied || pending.awaited.is_some();
+        match result {
+            Ok(reply) => self.marks.add(Mark::Applied, u64::from(is_command && *reply != Reply::Expired)),
+            Err(ClientError::SessionExpired) => self.marks.add(Mark::Expired, 1),
+            Err(ClientError::Unknown(_)) => {
+                assert!(
+                    may_be_applied && pending.kind != Kind::Query,
+                    "request {id} has certainly had no effect"
+                );
+            }
+            Err(ClientError::AnswerTooLarge { .. }) => {
+                assert!(pending.kind == Kind::Query, "request {id} is no query")
+            }
+            Err(error) => {
+                assert!(!is_command || !may_be_applied, "command {id} may be applied despite {error:?}")
+            }
+        }
+    }
+}
+
+fn address(node: u64) -> PeerName {
+    format!("node{node}:9093").parse().expect("the address is valid")
+}

@@ -1,0 +1,85 @@
+//! A model of the partition's log, which checks each change that the node requests.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use rivven_cluster::id::{Offset, ProducerId};
+use rivven_cluster::partition::log::What;
+use rivven_cluster::partition::records;
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::primitives::saturating_u32;
+use rivven_cluster::time::{Instant, WallSeconds};
+
+pub(super) const RETENTION_SECONDS: u32 = 100;
+pub(super) const RETRIES_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Default)]
+pub(super) struct Log {
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+    /// The batches, each with the time of its append.
+    batches: VecDeque<(Batch, Instant)>,
+    /// Next sequence number of each producer that has written since the log last lost records.
+    pub(super) sequences: BTreeMap<ProducerId, u64>,
+    /// Lowest timestamp that the log has ever had.
+    oldest: Option<WallSeconds>,
+}
+
+impl Log {
+    pub(super) fn apply(&mut self, now: Instant, what: &What) {
+        match what {
+            What::Append(batch) => return self.append(now, batch),
+            What::Committed(_) => return,
+            What::Truncate(end) => {
+                assert!((self.start..self.end).contains(end), "a truncation at {end} is outside the log");
+                self.end = *end;
+                self.batches.retain(|(batch, _)| batch.first.max(self.start) < *end);
+                if let Some((last, _)) = self.batches.back_mut() {
+                    last.count = saturating_u32(end.value() - last.first.value());
+                }
+            }
+            What::Trim(start) => {
+                assert!(self.start < *start && *start <= self.end, "a trim at {start} is outside the log");
+                self.start = *start;
+                self.batches.retain(|(batch, _)| *start < batch.end());
+            }
+            What::Restart(start) => *self = Log { start: *start, end: *start, ..Log::default() },
+            What::Remove => *self = Log::default(),
+        }
+        self.sequences.clear();
+    }
+
+    fn append(&mut self, now: Instant, batch: &Batch) {
+        assert!(self.is_continued_by(batch), "{batch:?} does not continue the log at {}", self.end);
+        assert!(records::is_sound(&batch.records), "{batch:?} is damaged");
+        self.end = batch.end();
+        self.batches.push_back((batch.clone(), now));
+        self.oldest = Some(self.oldest.map_or(batch.time, |oldest| oldest.min(batch.time)));
+        if let Some(stamp) = batch.stamp {
+            self.sequences.insert(stamp.producer, stamp.sequence + u64::from(batch.count));
+        }
+    }
+
+    pub(super) fn is_continued_by(&self, batch: &Batch) -> bool {
+        batch.first == self.end
+            && batch.count > 0
+            && u64::from(batch.count) <= u64::MAX - self.end.value()
+            && self.batches.back().is_none_or(|(last, _)| last.epoch <= batch.epoch)
+    }
+
+    /// Returns the batch with the record at an offset.
+    pub(super) fn at(&self, offset: Offset) -> Option<&Batch> {
+        let place = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
+        self.batches.get(place).map(|(batch, _)| batch).filter(|batch| batch.first <= offset)
+    }
+
+    /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_max`.
+    pub(super) fn assert_expired(&self, start: Offset, now: Instant, wall_max: WallSeconds) {
+        let retention = Duration::from_secs(RETENTION_SECONDS.into());
+        let looks_old = self.oldest.is_some_and(|oldest| oldest.plus(retention) < wall_max);
+        let kept = if looks_old { RETRIES_WITHIN } else { retention };
+        for (batch, appended) in self.batches.iter().take_while(|(batch, _)| batch.first < start) {
+            assert!(*appended + kept <= now, "{batch:?} has expired early");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Simulates the production `Replicas` of one node with a faulty peer and faulty clients.
+//!
+//! The node leads or follows one partition. The seed draws the messages of the other replica and the requests of clients, and
+//! many of them are invalid. Writes and reads complete late, the wall clock jumps, and the process restarts.
+//!
+//! | Invariant | File |
+//! |---|---|
+//! | The log consists of consecutive, sound batches in ascending epochs. Retention deletes none early. | `log` |
+//! | Exactly the invalid batches and the requests beyond a limit are rejected for that reason. | `requests` |
+//! | A request gets one reply. Acknowledged records are durable, and consumed ones committed. | `replies` |
+//! | A follower appends the valid part of a response, and nothing else. | `peer` |
+//! | After the faults, the node accepts batches, and retention empties the log. | this one |
+
+mod log;
+mod node;
+mod peer;
+mod replies;
+mod requests;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, NodeId, PartitionId, ReadId, RequestId, TopicId};
+use rivven_cluster::partition::log::{Change, Logs, Read};
+use rivven_cluster::partition::metadata::{Alteration, Metadata};
+use rivven_cluster::partition::replica::Replica;
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::replicas::io::PartitionRequest;
+use rivven_cluster::partition::replicas::{Marks, Replicas, Settings};
+use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::time::{Instant, WallSeconds};
+
+use self::log::{Log, RETENTION_SECONDS, RETRIES_WITHIN};
+use super::{Component, Counts, Outcome};
+use crate::cluster::observe::coverage::marks;
+use crate::kit::runtime::panics::caught;
+
+const OWN: NodeId = NodeId::new(1).expect("it is not zero");
+const PEER: NodeId = NodeId::new(2).expect("it is not zero");
+const STEPS: usize = 600;
+/// The correct wall-clock time at the start of a run.
+const WALL_START: u32 = 1_000_000;
+
+marks! {
+    Acknowledged "a batch was acknowledged",
+    Invalid "an invalid batch was rejected",
+    Busy "a request beyond a limit was rejected",
+    Consumed "a consumer got a batch",
+    Replicated "a follower appended a response",
+    Forged "a follower ignored an invalid batch",
+    Evicted "a partition evicted its oldest producer",
+}
+
+/// The world of the replicas of one node.
+pub struct Records;
+
+impl Component for Records {
+    fn command(&self) -> String {
+        "records".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut world = World::new(Seed::new(seed).stream("records", 0), narrates);
+        let violation = caught(|| world.run()).err();
+        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    }
+}
+
+struct World {
+    random: Stream,
+    narrates: bool,
+    marks: Counts,
+    now: Instant,
+    /// The system clock, and the highest time that it has shown, extended to now.
+    wall: WallSeconds,
+    wall_max: WallSeconds,
+    metadata: Metadata,
+    index: LogIndex,
+    partition: PartitionId,
+    proposals: Vec<Alteration>,
+    settings: Settings,
+    /// Whether the cluster has an ID, so that it accepts opaque batches.
+    has_id: bool,
+    replicas: Replicas,
+    /// The log with all changes that the node has requested, and with the durable ones.
+    log: Log,
+    durable: Log,
+    disk: Logs<Bytes>,
+    open: Vec<Change>,
+    writing: Option<(Vec<Change>, Marks, Log)>,
+    /// Reads in progress, each with its result if the disk has already executed it.
+    reads: Vec<(ReadId, Read, Option<Vec<Batch>>)>,
+    last_request: RequestId,
+    pending: BTreeMap<RequestId, PartitionRequest>,
+}
+
+impl World {
+    fn new(mut random: Stream, narrates: bool) -> World {
+        let settings = Settings {
+            tail_bytes: to_usize(random.below(3) * 500),
+            answer_bytes: to_usize(random.between(1, 400)),
+            batch_bytes_max: to_usize(random.between(50, 100)),
+            waiting_max: to_usize(random.between(2, 12)),
+            retries_within: RETRIES_WITHIN,
+            ..Settings::default()
+        };
+        World {
+            has_id: random.chance(1, 2),
+            random,
+            narrates,
+            marks: Counts::default(),
+            now: Instant::ORIGIN,
+            wall: WallSeconds(WALL_START),
+            wall_max: WallSeconds(WALL_START),
+            metadata: Metadata::default(),
+            index: LogIndex::new(1),
+            partition: PartitionId { topic: TopicId::new(0), number: 0 },
+            proposals: Vec::new(),
+            settings,
+            replicas: Replicas::start(OWN, settings, Vec::new()),
+            log: Log::default(),
+            durable: Log::default(),
+            disk: Logs::default(),
+            open: Vec::new(),
+            writing: None,
+            reads: Vec::new(),
+            last_request: RequestId::new(0),
+            pending: BTreeMap::new(),
+        }
+    }
+
+    fn run(&mut self) {
+        self.register(PEER);
+        self.begin_session();
+        self.create_topic();
+        // A busy node handles many inputs before it gets to a partition.
+        let settles_one_in = self.pick(&[1, 2, 30]);
+        for _ in 0..STEPS {
+            self.step();
+            if self.random.chance(1, settles_one_in) {
+                self.settle();
+            }
+            self.drain();
+            self.replicas.assert_invariants();
+        }
+        self.elect(OWN);
+        for _ in 0..4 {
+            self.finish_work();
+            self.pass(RETENTION_SECONDS.into());
+        }
+        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
+        if self.replica().view().retention.seconds.is_some() {
+            assert_eq!(self.log.start, self.log.end, "records have not expired");
+        }
+        self.flood();
+    }
+
+    fn step(&mut self) {
+        match self.random.below(200) {
+            0..35 => self.produce(),
+            35..60 => self.consume(),
+            60..105 if self.replica().leads().is_some() => self.fetch(),
+            60..105 => self.deliver(),
+            105..117 => self.complete_read(),
+            117..137 => {
+                let seconds = self.pick(&[0, 1, 1, 4, 25]);
+                self.pass(seconds);
+            }
+            137..139 => {
+                let right = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN)).0;
+                self.wall = WallSeconds(self.pick(&[0, right - 5000, right - 70, right, right + 5000]));
+                self.pass(0);
+            }
+            139..145 => self.apply_proposals(),
+            145..148 => {
+                let leader = self.pick(&[OWN, PEER]);
+                self.elect(leader);
+            }
+            148 => self.restart(),
+            149 if self.random.chance(1, 2) => self.replace_topic(),
+            _ => self.write(),
+        }
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        let time = Duration::from_secs(seconds);
+        self.now = self.now + time;
+        self.wall = self.wall.plus(time);
+        self.wall_max = self.wall_max.plus(time).max(self.wall);
+        self.narrate(&self.wall);
+        self.replicas.note_wall_clock(self.now, self.wall);
+        self.replicas.handle_timeout(self.now);
+    }
+
+    fn replica(&self) -> &Replica {
+        self.replicas.replica(self.partition).expect("the node hosts the partition")
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[to_usize(self.random.below(to_u64(choices.len())))]
+    }
+
+    fn narrate(&self, event: &dyn core::fmt::Debug) {
+        if self.narrates {
+            println!("{:?} {event:?}", self.now);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The node around the replicas: its disk, its process and the metadata.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{BootId, ClusterId, NodeEpoch, NodeId, Token};
+use rivven_cluster::partition::log::What;
+use rivven_cluster::partition::metadata::command::Registration;
+use rivven_cluster::partition::metadata::{
+    Command, Election, FenceReason, Outcome, Recovery, Refusal, TopicSpec,
+};
+use rivven_cluster::partition::replicas::Replicas;
+use rivven_cluster::partition::replicas::io::Output;
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::{to_u64, to_usize};
+
+use super::log::RETENTION_SECONDS;
+use super::{OWN, PEER, World};
+
+impl World {
+    /// Carries out and checks all outputs, and returns them.
+    pub(super) fn drain(&mut self) -> Vec<Output> {
+        let outputs: Vec<Output> = core::iter::from_fn(|| self.replicas.poll()).collect();
+        for output in &outputs {
+            self.narrate(output);
+            match output {
+                Output::Change(change) => {
+                    if let What::Trim(start) = change.what
+                        && self.replica().leads().is_some()
+                    {
+                        self.log.assert_expired(start, self.now, self.wall_max);
+                    }
+                    self.log.apply(self.now, &change.what);
+                    self.open.push(change.clone());
+                }
+                Output::Send { to, message } => self.check_message(*to, message),
+                Output::Propose(alterations) => self.proposals.extend_from_slice(alterations),
+                Output::Reply { request, answer } => self.check_reply(*request, answer),
+                Output::Read { id, read } => {
+                    let result = self.random.chance(1, 2).then(|| self.disk.read(read));
+                    self.reads.push((*id, *read, result));
+                }
+            }
+        }
+        outputs
+    }
+
+    pub(super) fn settle(&mut self) {
+        let is_settled = self.replicas.is_settled();
+        let earlier = self.drain();
+        self.replicas.settle(self.now);
+        let count = earlier.len() + self.drain().len();
+        assert!(!is_settled || count == 0, "settled replicas had {count} outputs");
+        assert!(self.replicas.is_settled(), "work is left after settling");
+    }
+
+    /// Completes the write in progress, and begins the next one.
+    pub(super) fn write(&mut self) {
+        if let Some((changes, marks, log)) = self.writing.take() {
+            self.narrate(&marks);
+            for change in &changes {
+                self.disk.apply(change);
+            }
+            self.durable = log;
+            self.replicas.written(marks);
+        }
+        let (committed, marks) = self.replicas.close_batch();
+        self.open.extend(committed);
+        self.writing = Some((core::mem::take(&mut self.open), marks, self.log.clone()));
+    }
+
+    pub(super) fn complete_read(&mut self) {
+        if self.reads.is_empty() {
+            return;
+        }
+        let place = to_usize(self.random.below(to_u64(self.reads.len())));
+        let (id, read, result) = self.reads.swap_remove(place);
+        self.narrate(&id);
+        self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
+    }
+
+    /// Gives the disk and the controller the time for all that they were asked.
+    pub(super) fn finish_work(&mut self) {
+        for _ in 0..self.reads.len() + 3 {
+            self.settle();
+            self.write();
+            self.complete_read();
+            self.apply_proposals();
+        }
+        self.settle();
+    }
+
+    /// Replaces the process. The old one sees the registration of the new one before it ends.
+    pub(super) fn restart(&mut self) {
+        let session = self.register(OWN);
+        self.observe();
+        assert_eq!(self.replica().leader(), None, "a superseded process takes part");
+        self.replicas.abandon();
+        self.drain();
+        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
+        self.open.clear();
+        self.reads.clear();
+        self.writing = None;
+        self.log = self.durable.clone();
+        self.replicas = Replicas::start(OWN, self.settings, self.disk.stored());
+        self.enter(session);
+    }
+
+    pub(super) fn begin_session(&mut self) {
+        let session = self.register(OWN);
+        self.enter(session);
+    }
+
+    fn enter(&mut self, session: NodeEpoch) {
+        self.replicas.note_cluster(self.has_id.then(|| ClusterId::new(1)));
+        let all = self.replicas.begin(session, &self.metadata);
+        self.replicas.observe(self.now, &self.metadata, &all);
+    }
+
+    pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
+        let known = self.metadata.node(node).map(|record| record.epoch);
+        if known.is_some() {
+            self.set_fenced(node, true);
+        }
+        let address = format!("node{node}:1").parse().expect("the address is valid");
+        let new = Registration::new(node, Token::new(1), BootId::new(self.index.value()), address);
+        let features = self.pick(&[1, 6]);
+        self.order(&Command::RegisterNode(Registration { known, features, ..new }))
+            .expect("the node is fenced");
+        self.set_fenced(node, false);
+        self.session(node)
+    }
+
+    pub(super) fn session(&self, node: NodeId) -> NodeEpoch {
+        self.metadata.node(node).expect("the node is registered").epoch
+    }
+
+    fn set_fenced(&mut self, node: NodeId, is_fenced: bool) {
+        let record = self.metadata.node(node).expect("the node is registered");
+        let (epoch, seen) = (record.epoch, record.changed);
+        let command = if is_fenced {
+            Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead }
+        } else {
+            Command::UnfenceNode { node, epoch, seen, applied: seen }
+        };
+        self.order(&command).expect("the command names the current session");
+    }
+
+    /// Makes a node the leader, and then shows the replicas the metadata from before that.
+    pub(super) fn elect(&mut self, leader: NodeId) {
+        let other = if leader == OWN { PEER } else { OWN };
+        let stale = self.metadata.clone();
+        self.set_fenced(other, true);
+        let record = self.metadata.partition(self.partition).expect("the topic exists");
+        if record.leader.is_none() {
+            let election = Election::Unclean(leader);
+            self.order(&Command::ElectLeader { partition: self.partition, epoch: record.epoch, election })
+                .expect("the node is active");
+        }
+        self.set_fenced(other, false);
+        self.observe();
+        self.replicas.observe(self.now, &stale, &BTreeSet::from([self.partition]));
+        assert_eq!(self.replica().leader(), Some(leader), "the replica has not kept the latest view");
+    }
+
+    pub(super) fn apply_proposals(&mut self) {
+        for alteration in core::mem::take(&mut self.proposals) {
+            match self.order(&Command::AlterPartition(alteration.clone())) {
+                Ok(_) => self.observe(),
+                Err(refusal) => self.replicas.refused(self.now, &alteration, &refusal),
+            }
+        }
+    }
+
+    pub(super) fn create_topic(&mut self) {
+        let retention =
+            Retention { bytes: None, seconds: self.random.chance(5, 6).then_some(RETENTION_SECONDS) };
+        let spec = TopicSpec {
+            name: "topic".to_owned(),
+            replicas: 2,
+            min_in_sync: 1,
+            recovery: Recovery::Unclean,
+            retention,
+        };
+        let assignments = vec![self.pick(&[[OWN, PEER], [PEER, OWN]]).to_vec()];
+        let outcome = self.order(&Command::CreateTopic { spec, assignments });
+        let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic was created: {outcome:?}") };
+        self.partition.topic = topic;
+        self.observe();
+    }
+
+    /// Deletes the topic, and creates it again. The process may learn of the deletion only in a new session.
+    pub(super) fn replace_topic(&mut self) {
+        self.order(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
+        if self.random.chance(1, 2) {
+            self.begin_session();
+        } else {
+            self.observe();
+        }
+        self.finish_work();
+        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
+        assert!(self.disk.stored().is_empty(), "the log of a deleted topic remains");
+        self.create_topic();
+    }
+
+    fn order(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+        self.narrate(command);
+        self.index = self.index.next();
+        self.metadata.apply(self.index, command).0
+    }
+
+    fn observe(&mut self) {
+        self.replicas.observe(self.now, &self.metadata, &BTreeSet::from([self.partition]));
+    }
+}

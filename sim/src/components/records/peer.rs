@@ -1,0 +1,108 @@
+//! The other replica, whose fetches and responses need not agree with any log.
+
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset};
+use rivven_cluster::partition::log::What;
+use rivven_cluster::partition::records;
+use rivven_cluster::partition::replica::io::{Answer, Batch, Fetch, Fetched};
+use rivven_cluster::partition::replicas::io::{Delivery, Message, Output};
+
+use super::{Mark, OWN, PEER, World};
+
+impl World {
+    /// Draws an offset in or next to the log, which may be inside a batch.
+    pub(super) fn any_offset(&mut self) -> Offset {
+        let first = self.log.start.value().saturating_sub(1);
+        Offset::new(first).plus(self.random.below(self.log.end.value() - first + 2))
+    }
+
+    pub(super) fn fetch(&mut self) {
+        let at = if self.random.chance(1, 3) { self.log.end } else { self.any_offset() };
+        let last = at.value().checked_sub(1).and_then(|last| self.log.at(Offset::new(last)));
+        let last_epoch = last.map(|batch| batch.epoch);
+        let from = if self.random.chance(1, 20) { OWN } else { PEER };
+        let leader_epoch = self.replica().view().partition.leader_epoch;
+        let knows = (self.any_offset(), self.log.start);
+        let fetch = Fetch { session: self.session(from), leader_epoch, at, last_epoch, knows };
+        self.narrate(&fetch);
+        self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
+    }
+
+    /// Checks that only the peer gets records, and that they are those of the log from its offset on.
+    pub(super) fn check_message(&self, to: NodeId, message: &Message) {
+        let Message::Fetched(deliveries) = message else { return };
+        for delivery in deliveries {
+            let mut next = delivery.fetched.fetch.at;
+            for batch in &delivery.records {
+                assert_eq!((to, batch.first), (PEER, next), "a response does not fit its fetch");
+                assert_eq!(Some(batch), self.log.at(next), "a follower got a batch that is not in the log");
+                next = batch.end();
+            }
+        }
+    }
+
+    /// Responds to the node's fetch, if it has one.
+    pub(super) fn deliver(&mut self) {
+        let Some((_, fetch)) = self.replica().fetch() else { return };
+        let answer = match self.random.below(40) {
+            0 => Answer::OutOfRange { start: self.any_offset() },
+            1 if self.random.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
+            // This offset asks only for the start of the log.
+            _ if fetch.at == Offset::new(u64::MAX) => Answer::OutOfRange { start: self.log.start },
+            2..7 => Answer::Diverges { epoch: fetch.last_epoch.unwrap_or_default(), end: self.any_offset() },
+            _ => return self.deliver_batches(fetch),
+        };
+        self.respond(Fetched { fetch, answer }, Vec::new());
+    }
+
+    fn deliver_batches(&mut self, fetch: Fetch) {
+        let mut batches = Vec::new();
+        for _ in 0..self.random.below(6) {
+            batches.push(self.any_batch(batches.last().map_or(fetch.at, Batch::end), fetch.leader_epoch));
+        }
+        let mut expected = self.log.clone();
+        let mut is_valid = batches.iter().all(|batch| records::is_sound(&batch.records));
+        for batch in &batches {
+            is_valid &= batch.epoch <= fetch.leader_epoch && expected.is_continued_by(batch);
+            if is_valid {
+                expected.apply(self.now, &What::Append(batch.clone()));
+            }
+        }
+        let high_watermark = if self.random.chance(1, 2) { expected.end } else { self.any_offset() };
+        let start = if self.random.chance(1, 8) { self.any_offset() } else { self.log.start };
+        let is_useless = !is_valid && expected.end == self.log.end;
+        if is_useless {
+            self.settle();
+        }
+        self.respond(Fetched { fetch, answer: Answer::Matches { high_watermark, start } }, batches);
+        assert_eq!(self.log.end, expected.end, "the follower has not appended exactly the valid batches");
+        if is_useless {
+            self.replicas.settle(self.now);
+            let repeats =
+                self.drain().iter().any(|it| matches!(it, Output::Send { message: Message::Fetch(_), .. }));
+            assert!(!repeats, "a useless response makes the follower fetch without a pause");
+        }
+        self.marks.add(if is_valid { Mark::Replicated } else { Mark::Forged }, 1);
+    }
+
+    fn any_batch(&mut self, first: Offset, epoch: LeaderEpoch) -> Batch {
+        let (count, records) = self.any_records();
+        let mut batch = Batch { first, epoch, count, stamp: self.any_stamp(), time: self.wall, records };
+        match self.random.below(50) {
+            0 => batch.first = self.any_offset(),
+            1 => batch.count = 0,
+            2 => batch.epoch = epoch.next(),
+            3 => batch.epoch = LeaderEpoch::default(),
+            4 => batch.records = self.damage(&batch.records),
+            5..10 => batch.time.0 = batch.time.0.saturating_sub(self.pick(&[1, 60, 61, 5000])),
+            _ => {}
+        }
+        batch
+    }
+
+    fn respond(&mut self, fetched: Fetched, records: Vec<Batch>) {
+        let delivery = Delivery { partition: self.partition, fetched, records };
+        self.narrate(&delivery);
+        self.replicas.handle_message(self.now, PEER, Message::Fetched(vec![delivery]));
+        self.drain();
+    }
+}
