@@ -380,9 +380,11 @@ impl<F: Folder> SegmentStorage<F> {
         self.state.logs = self.index.states();
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
         let both = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        if is_bare && !must_end && self.current.end + both <= self.current.length {
-            self.current.put_state(&mut self.buffer)?;
-        } else {
+        if is_bare {
+            // Even if the batch goes to the next segment, because a start takes an empty segment before another one for damage.
+            self.current.put_state(&mut self.buffer.clone())?;
+        }
+        if must_end || self.current.end + needed > self.current.length {
             self.rotate(both)?;
         }
         self.buffer = batch;
