@@ -30,7 +30,7 @@ use super::{Storage as _, StorageError};
 use crate::formation::FormationState;
 use crate::node::Durable;
 
-/// Marker file that exists while the files are being renamed.
+/// Marker file that exists while the files are being renamed. It may contain their number.
 const BEGUN: &str = "quarantine.begun";
 /// Marker file that exists after all files were renamed.
 const DONE: &str = "quarantined";
@@ -92,8 +92,32 @@ pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
 }
 
 fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
+    let names = folder.list()?;
+    let numbers =
+        names.iter().filter_map(|name| name.strip_prefix("damaged.")?.split('.').next()?.parse().ok());
+    let mut number = numbers.max().unwrap_or(0_u64);
+    // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
+    let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
+    if begun_number(folder) != Some(number) || names.iter().any(would_overwrite) {
+        number += 1;
+        begin(folder, number)?;
+    }
+    for name in names.iter().filter(|name| is_of_store(name)) {
+        folder.rename(name, &format!("damaged.{number}.{name}"))?;
+    }
+    folder.sync()?;
+    folder.rename(BEGUN, DONE)?;
+    folder.sync()
+}
+
+/// Makes the marker of the quarantine with this number durable.
+fn begin<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
     let is_new = !folder.list()?.iter().any(|name| name == BEGUN);
-    let marked = folder.create(BEGUN).and_then(|mut file| file.sync()).and_then(|()| folder.sync());
+    let marked = folder.create(BEGUN).and_then(|mut file| {
+        // On a full disk, an empty marker must do.
+        let _ = file.write(0, &number.to_le_bytes());
+        file.sync().and_then(|()| folder.sync())
+    });
     if let Err(error) = marked {
         // The failure may be transient, and the store intact. A leftover marker must not quarantine it later.
         if is_new {
@@ -101,16 +125,14 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
         }
         return Err(error);
     }
-    let names = folder.list()?;
-    let number =
-        names.iter().filter_map(|name| name.strip_prefix("damaged.")?.split('.').next()?.parse().ok());
-    let number = number.max().unwrap_or(0_u64) + 1;
-    for name in names.iter().filter(|name| is_of_store(name)) {
-        folder.rename(name, &format!("damaged.{number}.{name}"))?;
-    }
-    folder.sync()?;
-    folder.rename(BEGUN, DONE)?;
-    folder.sync()
+    Ok(())
+}
+
+/// Returns the number of an interrupted quarantine, unless its marker is empty or torn.
+fn begun_number<F: Folder>(folder: &F) -> Option<u64> {
+    let mut bytes = [0; 8];
+    folder.open(BEGUN).ok()?.read(0, &mut bytes).ok()?;
+    Some(u64::from_le_bytes(bytes)).filter(|number| *number > 0)
 }
 
 /// Renamed to [`open_or_quarantine`].
