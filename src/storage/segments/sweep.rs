@@ -153,7 +153,11 @@ impl Loaded {
             let found = entries.iter().map(|entry| {
                 entry.batch(payload(entry.records.range()).map(Bytes::copy_from_slice).unwrap_or_default())
             });
-            for batch in found.chain(lost.map(placeholder)) {
+            for mut batch in found.chain(lost.map(placeholder)) {
+                // The first of the lost records may have been repaired, and visited at their new place.
+                if batch.records.is_empty() && batch.first < from {
+                    batch = placeholder(from..batch.end());
+                }
                 from = batch.end();
                 if !visit(partition, batch) {
                     return false;
