@@ -505,6 +505,18 @@ impl<T> Logs<T> {
 }
 
 #[cfg(feature = "driver-core")]
+impl<T> Log<T> {
+    /// Inserts a batch in place of all batches that overlap it.
+    pub(crate) fn replace(&mut self, entry: Entry<T>) {
+        let place = self.batches.partition_point(|batch| batch.end() <= entry.first);
+        while self.batches.get(place).is_some_and(|batch| batch.first < entry.end()) {
+            self.batches.remove(place);
+        }
+        self.batches.insert(place, entry);
+    }
+}
+
+#[cfg(feature = "driver-core")]
 impl Log<()> {
     /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {

@@ -57,6 +57,7 @@ impl<F: Folder> Salvage<F> {
         let (state, entries, logs, corrections) = Default::default();
         let mut salvage =
             Salvage { folder, prefix, state, entries, logs, corrections, serial: None, lost_writes: 0 };
+        let mut has_records = false;
         for number in segment_numbers(&names) {
             if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
                 salvage.pass(&gap);
@@ -66,6 +67,7 @@ impl<F: Folder> Salvage<F> {
             match Content::load_readable(&salvage.folder, &name, number, owner_hash(owner)) {
                 Ok(mut content) => {
                     content.scan(content.length(), |decoded| salvage.apply(decoded));
+                    has_records |= salvage.serial.is_some();
                     salvage
                         .corrections
                         .extend(content.corrections.iter().map(|(at, byte)| ((number, *at), *byte)));
@@ -79,7 +81,7 @@ impl<F: Folder> Salvage<F> {
                 }
             }
         }
-        if salvage.serial.is_none() {
+        if !has_records {
             let reason = format!("it has no readable file {}log-*", salvage.prefix);
             return Err(StorageError::Open { place, reason });
         }
@@ -147,7 +149,8 @@ impl<F: Folder> Salvage<F> {
             }
             LocatedChange::Moved(partition, entry) => {
                 if let Some(log) = self.logs.get_mut(partition).filter(|_| !is_lost) {
-                    log.place(entry);
+                    // The records that have replaced the earlier batches at these offsets may be lost.
+                    log.replace(entry);
                 }
             }
             LocatedChange::Changed(partition, what) => self.logs.change(partition, what),
