@@ -4,6 +4,7 @@ use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinitio
 
 use super::{RedbStorage, damaged, seal_record};
 use crate::base::id::{Offset, PartitionId, TopicId};
+use crate::base::primitives::saturating_u32;
 use crate::partition::log::{Change, Entry, Logs, Read, What};
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::UpkeepResult;
@@ -223,13 +224,39 @@ impl RedbStorage {
                 None => return Ok(UpkeepResult::Declined),
             };
             if is_damaged {
-                self.put_batch(&mut table, (topic, number), batch)?;
+                // Either log may have been truncated within the batch.
+                let end = self.end_of_batch(&transaction, &table, key)?;
+                if batch.end() < end {
+                    return Ok(UpkeepResult::Declined);
+                }
+                let count = saturating_u32(end.value().saturating_sub(batch.first.value()));
+                self.put_batch(&mut table, (topic, number), &Batch { count, ..batch.clone() })?;
                 repaired += 1;
             }
         }
         drop(table);
         transaction.commit().map_err(|error| self.failed(error))?;
         Ok(UpkeepResult::Repaired(repaired))
+    }
+
+    /// Returns the offset after a stored batch, without reading its value.
+    fn end_of_batch(
+        &self,
+        transaction: &WriteTransaction,
+        batches: &BatchTable<'_>,
+        (topic, number, first): BatchKey,
+    ) -> Result<Offset, StorageError> {
+        let range = (topic, number, first)..=(topic, number, u64::MAX);
+        let next = batches.range(range).map_err(|error| self.failed(error))?.nth(1);
+        if let Some((key, _)) = next.transpose().map_err(|error| self.failed(error))? {
+            let (_, _, next_first) = key.value();
+            return Ok(Offset::new(next_first));
+        }
+        let extents = transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
+        let extent = extents.get((topic, number)).map_err(|error| self.failed(error))?;
+        let extent = extent.ok_or_else(|| damaged(&self.place, &name((topic, number)), "it is missing"))?;
+        let (_, end, _) = self.open_extent((topic, number), extent.value())?;
+        Ok(end)
     }
 
     fn open_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {

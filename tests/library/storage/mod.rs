@@ -15,13 +15,16 @@ use std::sync::{Arc, Mutex};
 use crate::support::{config, entry, formed, node};
 use redb::{ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use rivven_cluster::driver::{Completion, Disk, Owner, RedbStorage, Storage, StorageError, ThreadDisk};
-use rivven_cluster::id::{BootId, LogIndex, Offset, PartitionId, ReadId, Term, TopicId, WriteId};
+use rivven_cluster::id::{
+    BootId, LeaderEpoch, LogIndex, Offset, PartitionId, ReadId, Term, TopicId, WriteId,
+};
 use rivven_cluster::node::{Durable, Node, StartError, WriteBatch};
-use rivven_cluster::partition::log::Read;
+use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::{HardState, RecoveryError, Snapshot};
 use rivven_cluster::session::{ClusterTime, Proposal};
-use rivven_cluster::time::Instant;
+use rivven_cluster::time::{Instant, WallSeconds};
 
 fn owner(id: u64) -> Owner {
     Owner { cluster: "test".parse().expect("a sound name"), node: node(id) }
@@ -65,6 +68,38 @@ fn filled(folder: &Path) {
     for batch in batches() {
         store.write(&batch).expect("a working disk");
     }
+}
+
+#[test]
+fn redb_repair_keeps_the_length_of_a_truncated_batch() {
+    let folder = tempfile::tempdir().unwrap();
+    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    let batch = |count| Batch {
+        first: Offset::new(0),
+        epoch: LeaderEpoch::new(1),
+        count,
+        stamp: None,
+        time: WallSeconds(1),
+        records: "abc".into(),
+    };
+    let logs = [What::Append(batch(3)), What::Truncate(Offset::new(2))]
+        .map(|what| Change { partition, what })
+        .into();
+    open(folder.path()).unwrap().write(&WriteBatch { logs, ..WriteBatch::default() }).unwrap();
+    let sound = reopened(folder.path());
+
+    let database = redb::Database::open(folder.path().join("node.redb")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let table = TableDefinition::<(u64, u32, u64), &[u8]>::new("partition batches");
+    transaction.open_table(table).unwrap().insert((1, 0, 0), &b"damaged"[..]).unwrap();
+    transaction.commit().unwrap();
+    drop(database);
+
+    let mut store = open(folder.path()).unwrap();
+    let mut repair =
+        |count| store.upkeep(&Upkeep::Repair { partition, batches: vec![batch(count)] }).unwrap();
+    assert_eq!([repair(1), repair(3)], [UpkeepResult::Declined, UpkeepResult::Repaired(1)]);
+    assert_eq!(store.recover().unwrap(), sound);
 }
 
 /// The process is killed, and one bit of its last batch decays. If the node forgot the batch, it could vote twice.
