@@ -106,7 +106,7 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
     fn read_payloads(&mut self, close: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
-        let (Some(first), Some(last)) = (close.first(), close.last()) else { return Ok(Bytes::new()) };
+        let (first, last) = close.first().zip(close.last()).expect("a chunk is not empty");
         let PayloadLocation { segment, at, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(at)];
         if segment == self.current.segment.number {
