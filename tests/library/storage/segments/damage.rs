@@ -7,9 +7,10 @@ use std::path::Path;
 use rivven_cluster::driver::{
     Salvage, SegmentStorage, Storage, StorageError, SystemFolder, quarantine_store,
 };
-use rivven_cluster::id::{BootId, Offset};
+use rivven_cluster::id::{BootId, LeaderEpoch, Offset};
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
+use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::{SEGMENT_BYTES, batch, compact, filled, open, partition, remove_all_but_the_first};
@@ -440,4 +441,95 @@ fn salvage_skips_the_damage_in_a_quarantined_store() {
     let durable = salvage.recover().unwrap();
     let end = durable.logs.get(partition(0)).unwrap().end();
     assert_eq!((salvage.lost_writes(), durable.entries.len(), end), (1, 31, Offset::new(1)));
+}
+
+#[test]
+fn interrupted_quarantine_keeps_its_number() {
+    let folder = long_log(30);
+    let path = |name: &str| folder.path().join(name);
+    let quarantine = || quarantine_store(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
+    quarantine();
+    fs::rename(path("quarantined"), path("quarantine.begun")).unwrap();
+    fs::rename(path("damaged.1.log-0000000000000003"), path("log-0000000000000003")).unwrap();
+    quarantine();
+    assert!(path("damaged.1.log-0000000000000003").exists());
+}
+
+/// Returns a store in which a gap has replaced the second segment, and placeholders its batches.
+fn with_gap(folder: &Path) -> SegmentStorage<SystemFolder> {
+    let (mut store, _) = resume(folder).unwrap();
+    fs::write(folder.join("log-0000000000000002"), "destroyed").unwrap();
+    for _ in 0..COUNT {
+        store.upkeep(&Upkeep::Scrub).unwrap();
+        while store.tidy().unwrap() {}
+    }
+    assert!(folder.join("log-0000000000000002.gap").exists());
+    store
+}
+
+/// A backup with overlapping batches could not be restored.
+#[test]
+fn partly_repaired_placeholder_does_not_overlap_the_repaired_batch() {
+    let folder = long_log(30);
+    let mut store = with_gap(folder.path());
+    let [first, _, ..] = lost(&mut store)[..] else { panic!("a segment has several batches") };
+    let repair = Upkeep::Repair { partition: partition(0), batches: vec![batch(first)] };
+    assert_eq!(store.upkeep(&repair), Ok(UpkeepResult::Repaired(1)));
+    let (logs, mut end) = (store.recover().unwrap().logs, Offset::new(0));
+    let read = store.read_all(&logs, &mut |id, batch| {
+        if id == partition(0) {
+            assert_eq!(batch.first, end);
+            end = batch.end();
+        }
+        true
+    });
+    assert_eq!((read, end), (Ok(()), Offset::new(COUNT)));
+}
+
+#[test]
+fn salvage_reads_a_log_that_ends_with_a_gap() {
+    let (folder, rest) = (long_log(30), tempfile::tempdir().unwrap());
+    drop(with_gap(folder.path()));
+    for name in ["log-0000000000000001", "log-0000000000000002.gap"] {
+        fs::copy(folder.path().join(name), rest.path().join(name)).unwrap();
+    }
+    let salvage = Salvage::read(SystemFolder::look(rest.path()).unwrap(), &owner(1), "").unwrap();
+    assert!(salvage.logs().get(partition(0)).unwrap().find(Offset::new(0)).is_some());
+}
+
+#[test]
+fn salvage_prefers_a_repaired_batch_to_one_whose_truncation_is_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    let new = Batch { epoch: LeaderEpoch::new(2), records: batch(1).records, ..batch(0) };
+    let changes = [What::Truncate(Offset::new(0)), What::Append(new.clone())];
+    let logs = changes.map(|what| Change { partition: partition(0), what }).into();
+    for write in [birth, append(0), WriteBatch { logs, ..WriteBatch::default() }] {
+        store.write(&write).unwrap();
+    }
+    let path = folder.path().join("log-0000000000000001");
+    let mut bytes = fs::read(&path).unwrap();
+    let payload = bytes.windows(new.records.len()).position(|found| *found == new.records).unwrap();
+    bytes[payload - 16..payload + 16].fill(0);
+    fs::write(path, bytes).unwrap();
+    store.upkeep(&Upkeep::Repair { partition: partition(0), batches: vec![new.clone()] }).unwrap();
+    drop(store);
+    let mut salvage = Salvage::read(SystemFolder::look(folder.path()).unwrap(), &owner(1), "").unwrap();
+    let read = Read { partition: partition(0), from: new.first, until: new.end(), bytes: 0 };
+    assert!(salvage.read(&read).unwrap() == [new]);
+}
+
+/// A crash has left a segment without its first record, and the next batch is too large for it.
+#[test]
+fn empty_segment_that_the_next_batch_skips_is_not_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(filled(folder.path(), 4));
+    let path = folder.path().join("log-0000000000000002");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[4096..].fill(0);
+    fs::write(path, bytes).unwrap();
+    let change = |number| Change { partition: partition(9), what: What::Append(batch(number)) };
+    let large = WriteBatch { logs: (0..20).map(change).collect(), ..WriteBatch::default() };
+    open(folder.path()).write(&large).unwrap();
+    assert_eq!(open(folder.path()).recover().unwrap().logs.get(partition(9)).unwrap().end(), Offset::new(20));
 }
