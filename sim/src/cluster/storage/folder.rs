@@ -243,6 +243,15 @@ impl SimFolder {
         });
     }
 
+    /// Makes the sector with this byte of a file unreadable, if the file exists.
+    pub(crate) fn lose_sector(&self, name: &str, at: usize) {
+        lock(&self.disk).change(|files| {
+            if let Some(file) = files.seen.get(name).copied() {
+                files.file(file).lose_sector(at);
+            }
+        });
+    }
+
     /// Returns the durable content of a file.
     pub(crate) fn content(&self, name: &str) -> Option<Bytes> {
         let image = self.image();

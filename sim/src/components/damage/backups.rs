@@ -1,0 +1,214 @@
+//! Backs up a store, and restores intact, damaged and forged copies of the backup into drawn directories.
+
+use bytes::Bytes;
+use rivven_cluster::driver::backup::{Backup, BackupError, OnGap, back_up, back_up_to, back_up_with};
+use rivven_cluster::driver::{Folder as _, Owner, SegmentStorage, Storage, StorageError, open_or_quarantine};
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{BootId, NodeId};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, What};
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::raft::{Entry, HardState, Snapshot};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::WallSeconds;
+use rivven_cluster::wire::codec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::history::{Batches, read_all};
+use super::marks::Mark;
+use super::run::Run;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
+use crate::kit::runtime::choice::{below, pick};
+
+const HEADER_BYTES: usize = 12;
+const PIECE_HEADER_BYTES: usize = 16;
+const WALL: WallSeconds = WallSeconds(200_000_000);
+
+/// A piece of a backup, with the encoding of the library's private type.
+#[derive(serde::Deserialize, serde::Serialize)]
+enum Piece {
+    Head(Box<(Owner, Snapshot, Vec<Entry>, HardState, FormationState)>),
+    Part(Vec<Change>),
+    End(u64),
+    Database(Bytes),
+    OfCluster,
+    Snapshot(Bytes),
+    Entries(Vec<Entry>),
+    Copied(Vec<u64>, Vec<u64>),
+}
+
+/// What happens to a backup before it is restored. The last two keep its checksums valid.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Fate {
+    Intact,
+    Flipped,
+    Truncated,
+    PieceMissing,
+    ChangesForged,
+}
+
+/// Backs up the store that `open` returns. The error is that of reading it.
+pub(super) fn play<S: Storage>(
+    run: &mut Run,
+    open: impl Fn() -> Result<S, StorageError>,
+) -> Result<(), StorageError> {
+    let batches = read_all(&mut open()?)?;
+    let has_gaps = batches.iter().any(|(_, batch)| batch.records.is_empty());
+    let folder = SimFolder::default();
+    let is_taken = run.choices.chance(1, 4);
+    if is_taken {
+        folder.create("backup").expect("the disk is intact");
+    }
+    let strict = back_up_to(&mut open()?, &owner(), &folder, "backup");
+    assert_eq!(strict.is_err(), has_gaps || is_taken, "a backup that accepts no gaps returns {strict:?}");
+    assert_eq!(folder.has("backup"), is_taken || !has_gaps, "only a complete backup gets its name");
+
+    let mut file = Vec::new();
+    let report = back_up_with(&mut open()?, None, &owner(), OnGap::Continue, &mut file)
+        .expect("the store is readable");
+    assert_eq!(!report.gaps.is_empty(), has_gaps, "a backup misreports its gaps");
+    run.marks.add(Mark::BackedUpWithGaps, has_gaps.into());
+    for _ in 0..5 {
+        restore(run, &file, &batches);
+    }
+    Ok(())
+}
+
+fn resume(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+    SegmentStorage::resume_sized(folder, owner, 0, SEGMENT_BYTES, |_| {})
+}
+
+fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
+    let fates = [Fate::Intact, Fate::Flipped, Fate::Truncated, Fate::PieceMissing, Fate::ChangesForged];
+    let fate = *pick(&mut run.choices, &fates);
+    let is_of_cluster = run.choices.chance(1, 4);
+    let file = copy(&mut run.choices, intact, fate, is_of_cluster);
+    let node = *pick(&mut run.choices, &[1, 1, 1, 1, 2, 3]);
+    let cluster =
+        if run.choices.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
+    let may_restore = cluster == owner().cluster && (node == 1 || (node == 2 && is_of_cluster));
+    let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
+    run.narrate(format_args!("{target:?} restores a backup: {fate:?}, of a cluster: {is_of_cluster}"));
+
+    let is_damaged = matches!(fate, Fate::Flipped | Fate::Truncated);
+    let is_verified = Backup::read(&file[..]).and_then(Backup::verify).is_ok();
+    assert!(fate == Fate::PieceMissing || is_verified != is_damaged, "`verify` misjudges a backup: {fate:?}");
+    let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(WALL));
+    let Ok(backup) = open(&file) else {
+        return assert!(fate != Fate::Intact || !may_restore, "an intact backup cannot be opened");
+    };
+    assert!(may_restore, "{target:?} can restore the backup of another node");
+
+    let disk = SimFolder::default();
+    let is_vacant = occupy(&mut run.choices, &disk).expect("the disk is intact");
+    let result = backup.restore_to(&disk, |folder| resume(folder, &target));
+    assert_eq!(
+        matches!(result, Err(BackupError::NotEmpty { .. })),
+        !is_vacant,
+        "a restore returns {result:?}"
+    );
+    if !is_vacant {
+        assert_eq!(disk.pending(), 0, "a restore changes a used directory");
+        return run.marks.add(Mark::DirectoryRefused, 1);
+    }
+    assert_eq!(
+        open(&file).and_then(Backup::preview).is_ok(),
+        result.is_ok(),
+        "a preview misleads: {result:?}"
+    );
+    assert!(fate == Fate::ChangesForged || result.is_ok() == (fate == Fate::Intact), "{fate:?}: {result:?}");
+    let started = open_or_quarantine(&disk, |folder| resume(folder, &target));
+    if result.is_err() {
+        assert!(
+            matches!(started, Err(StorageError::Unfinished { .. })),
+            "a node starts after a failed restore"
+        );
+        let retry = Backup::read(intact)
+            .and_then(|backup| backup.at(WALL).restore_to(&disk, |folder| resume(folder, &owner())));
+        retry.expect("a failed restore can be repeated");
+        return run.marks.add(Mark::BackupRejected, 1);
+    }
+    let (mut store, found) = started.expect("a restored store opens");
+    found.check(target.node).expect("a restored node starts");
+    let snapshot = found.snapshot.expect("a restored store is not quarantined");
+    assert!(snapshot.membership.voters().iter().eq([&target.node]), "a restored node is not the only voter");
+    let restored = read_all(&mut store).expect("a restored store is readable");
+    // The metadata of this cluster has no partitions.
+    let expected = if is_of_cluster { &[] } else { &batches[..] };
+    assert!(fate == Fate::ChangesForged || restored == expected, "a restore yields other batches");
+    run.marks.add(Mark::Restored, 1);
+}
+
+/// Puts drawn files into a directory. Returns whether it still counts as vacant.
+fn occupy(choices: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
+    let mut is_vacant = true;
+    if choices.chance(1, 2) {
+        let mut store = resume(disk.attach(), &owner())?;
+        assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
+        if choices.chance(1, 2) {
+            store.write(&Durable::founding_record(owner().node))?;
+        }
+        if choices.chance(1, 4) {
+            store.write(&WriteBatch { boot: Some(BootId::new(1)), ..WriteBatch::default() })?;
+            is_vacant = false;
+        }
+    }
+    if choices.chance(1, 3) {
+        let name = *pick(choices, &["lock", "lost+found", "notes.txt", "checkpoint"]);
+        disk.create(name)?;
+        is_vacant &= matches!(name, "lock" | "lost+found");
+    }
+    disk.settle();
+    Ok(is_vacant)
+}
+
+/// Returns a copy of a node's backup that has met this fate.
+fn copy(choices: &mut Stream, intact: &[u8], fate: Fate, is_of_cluster: bool) -> Vec<u8> {
+    let (header, mut rest) = intact.split_at(HEADER_BYTES);
+    let mut pieces = Vec::new();
+    while let Some(body) = rest.get(PIECE_HEADER_BYTES..) {
+        let (mut piece, used) = codec::decode_prefix(body).expect("the backup is intact");
+        if let (Piece::Part(changes), Fate::ChangesForged) = (&mut piece, fate) {
+            forge(choices, changes);
+        }
+        pieces.push(piece);
+        rest = &body[used..];
+    }
+    if is_of_cluster {
+        let Piece::Head(head) = &pieces[0] else { panic!("the backup of a node begins with its head") };
+        let (_, snapshot, entries, ..) = (**head).clone();
+        pieces.splice(..0, [Piece::OfCluster, Piece::Snapshot(snapshot.state)]);
+        assert!(entries.is_empty(), "the last snapshot covers all entries");
+        pieces.insert(pieces.len() - 1, Piece::Copied(Vec::new(), Vec::new()));
+    }
+    if fate == Fate::PieceMissing {
+        pieces.remove(below(choices, pieces.len()));
+    }
+    // The checksums begin with the number of the format, minus one.
+    let (mut file, mut checksum) = (header.to_vec(), u64::from(header[8] - 1));
+    for body in pieces.iter().map(codec::encode) {
+        checksum = xxh3_64_with_seed(&body, checksum);
+        file.extend(to_u64(body.len()).to_le_bytes());
+        file.extend(checksum.to_le_bytes());
+        file.extend(body);
+    }
+    let end = *pick(choices, &[HEADER_BYTES + PIECE_HEADER_BYTES, file.len()]);
+    let at = below(choices, end);
+    match fate {
+        Fate::Flipped => file[at] ^= 1 << choices.below(8),
+        Fate::Truncated => file.truncate(at),
+        Fate::Intact | Fate::PieceMissing | Fate::ChangesForged => {}
+    }
+    file
+}
+
+fn forge(choices: &mut Stream, changes: &mut Vec<Change>) {
+    let other = below(choices, changes.len());
+    let at = if choices.chance(1, 2) { other.min(1) } else { below(choices, changes.len()) };
+    match (choices.below(3), &mut changes[at].what) {
+        (0, What::Append(batch)) => batch.count = 0,
+        (1, _) => changes.swap(at, other),
+        _ => _ = changes.remove(at),
+    }
+}

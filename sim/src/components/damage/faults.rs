@@ -1,0 +1,180 @@
+//! Draws damage to the files of a segment log, and keeps track of what that damage excuses.
+
+use std::collections::BTreeMap;
+
+use rivven_cluster::driver::{FileBytes as _, Folder as _, StorageError};
+use rivven_cluster::primitives::to_u64;
+
+use super::layout::{self, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use super::run::Run;
+use crate::cluster::storage::folder::SimFolder;
+use crate::kit::runtime::choice::{below, pick};
+
+/// What damage may cost. Each level includes those before it.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Severity {
+    /// Nothing.
+    #[default]
+    Harmless,
+    /// Reads and verifications may report damage.
+    Records,
+    /// A start may reject the store.
+    Store,
+    /// The damage can outlast a scrub, in a file that is recycled.
+    Sectors,
+    /// Any operation may fail, because a file is missing or too short.
+    Files,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Fault {
+    PayloadBit,
+    Payload,
+    HeaderByte,
+    Header,
+    Bit,
+    Zeros,
+    Misdirected,
+    Foreign,
+    Swapped,
+    Sector,
+    Shortened,
+    Missing,
+}
+
+impl Fault {
+    pub(super) const ALL: [Fault; 12] = [
+        Fault::PayloadBit,
+        Fault::Payload,
+        Fault::HeaderByte,
+        Fault::Header,
+        Fault::Bit,
+        Fault::Zeros,
+        Fault::Misdirected,
+        Fault::Foreign,
+        Fault::Swapped,
+        Fault::Sector,
+        Fault::Shortened,
+        Fault::Missing,
+    ];
+
+    fn severity(self) -> Severity {
+        match self {
+            Fault::PayloadBit | Fault::HeaderByte => Severity::Harmless,
+            Fault::Payload => Severity::Records,
+            Fault::Header
+            | Fault::Bit
+            | Fault::Zeros
+            | Fault::Misdirected
+            | Fault::Foreign
+            | Fault::Swapped => Severity::Store,
+            Fault::Sector => Severity::Sectors,
+            Fault::Shortened | Fault::Missing => Severity::Files,
+        }
+    }
+}
+
+/// The damage that a disk has suffered.
+#[derive(Default)]
+pub(super) struct Faults {
+    /// The kinds of damage in this run.
+    pub(super) kinds: Vec<Fault>,
+    pub(super) lacks_seals: bool,
+    /// The worst damage that is not known to be repaired.
+    pub(super) worst: Severity,
+    pub(super) files: BTreeMap<String, Vec<Fault>>,
+}
+
+impl Faults {
+    /// Checks that the damage explains the error of an operation that may report damage of this severity.
+    pub(super) fn excuse(&self, error: &StorageError, severity: Severity) {
+        let is_foreign = error.needs_correction() && self.kinds.contains(&Fault::Foreign);
+        let is_damage = is_foreign || matches!(error, StorageError::Damaged { .. });
+        let needed = if is_damage { severity } else { Severity::Files };
+        assert!(self.worst >= needed, "damage of severity {:?} costs {needed:?}: {error}", self.worst);
+    }
+
+    /// Damages a file. It spares the `newest` segment from `tail` on, because damage to the last write looks like a crash.
+    pub(super) fn inflict(&mut self, run: &mut Run, disk: &SimFolder, newest: &str, tail: usize) {
+        let fault = *pick(&mut run.choices, &self.kinds);
+        let Some((name, at)) = aim(run, disk, fault) else { return };
+        let Some(old) = disk.content(&name) else { return };
+        let end = if name == newest { tail } else { old.len() };
+        if at >= end || (name == newest && fault.severity() == Severity::Files) {
+            return;
+        }
+        let choices = &mut run.choices;
+        let write = |bytes: &[u8]| layout::overwrite(disk, &name, at, &bytes[..bytes.len().min(end - at)]);
+        match fault {
+            Fault::PayloadBit | Fault::Bit => write(&[old[at] ^ (1 << choices.below(8))]),
+            Fault::Payload | Fault::HeaderByte => write(&[!old[at]]),
+            Fault::Header => write(&[0x5a; RECORD_HEADER_BYTES]),
+            Fault::Zeros => write(&vec![0; 1 << choices.below(14)]),
+            Fault::Misdirected => write(&old[below(choices, old.len())..]),
+            Fault::Foreign => {
+                let Some(mut header) = old.get(..SEGMENT_HEADER_BYTES - 4).map(<[u8]>::to_vec) else {
+                    return;
+                };
+                // The format, or the owner.
+                header[*pick(choices, &[8, 32])] ^= 1;
+                header.extend(layout::crc32c(&header));
+                write(&header);
+            }
+            Fault::Swapped => {
+                let others = layout::names(disk, "log-");
+                write(&disk.content(pick(choices, &others).as_str()).unwrap_or_default());
+            }
+            Fault::Sector => disk.lose_sector(&name, at),
+            Fault::Shortened => {
+                let mut file = disk.attach().open(&name).expect("the file exists");
+                file.set_length(to_u64(at)).and_then(|()| file.sync()).expect("the file does not grow");
+            }
+            Fault::Missing => layout::remove(disk, &name),
+        }
+        disk.settle();
+        run.narrate(format_args!("{fault:?} at byte {at} of {name}"));
+        if name != "checkpoint" {
+            self.note(name, fault);
+        }
+    }
+
+    fn note(&mut self, name: String, fault: Fault) {
+        let all = self.files.entry(name).or_default();
+        all.push(fault);
+        let is_in_payloads = all.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));
+        let together = match all[..] {
+            [Fault::PayloadBit | Fault::HeaderByte] => Severity::Harmless,
+            _ if is_in_payloads && !self.lacks_seals => Severity::Records,
+            _ => Severity::Store,
+        };
+        self.worst = self.worst.max(together).max(fault.severity());
+    }
+}
+
+/// Draws the file and the offset of a fault.
+fn aim(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(String, usize)> {
+    let choices = &mut run.choices;
+    if matches!(fault, Fault::PayloadBit | Fault::Payload) {
+        let live = run.history.live();
+        let (_, batch) = live.get(below(choices, live.len().max(1)))?;
+        let (name, start) = disk.locate(&batch.records, 0)?;
+        return Some((name, start + below(choices, batch.records.len())));
+    }
+    let part = *pick(choices, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
+    let mut names = layout::names(disk, "");
+    names.retain(|name| name.contains(part) && !name.starts_with("damaged"));
+    let name = names.get(below(choices, names.len().max(1)))?.clone();
+    let bytes = disk.content(&name)?;
+    let records = layout::records(&bytes);
+    let record = records.get(below(choices, records.len() + 1));
+    let at = match (fault, record) {
+        (Fault::HeaderByte, _) if records.is_empty() || part != "log-" => return None,
+        (Fault::HeaderByte, Some(record)) => record.start + below(choices, RECORD_HEADER_BYTES),
+        (Fault::HeaderByte, None) => below(choices, SEGMENT_HEADER_BYTES),
+        (Fault::Foreign | Fault::Swapped, _) => 0,
+        (Fault::Header, Some(record)) => record.start,
+        (_, Some(record)) => record.start + below(choices, record.len()),
+        (_, None) => below(choices, bytes.len().max(1)) >> *pick(choices, &[0, 8]),
+    };
+    Some((name, at))
+}

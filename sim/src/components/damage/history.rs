@@ -1,0 +1,176 @@
+//! The writes of a node, and what its store and the other replicas must therefore hold.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::driver::{Storage, StorageError};
+use rivven_cluster::id::{LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, Logs, Read, What};
+use rivven_cluster::partition::records::{self, Record};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::raft::{HardState, Position, Snapshot};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::WallSeconds;
+
+use crate::cluster::storage::resumed::has_extents;
+use crate::cluster::storage::suite::{Life, Step, carry_out};
+
+/// A partition that [`Life`] never changes, so that its batches grow old.
+pub(super) const QUIET: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
+
+/// Batches in the order of their partitions and offsets.
+pub(super) type Batches = Vec<(PartitionId, Batch)>;
+
+pub(super) struct History {
+    pub(super) life: Life,
+    /// The state before the last write, while a crash can undo that write.
+    pub(super) before: Option<Life>,
+    /// Every batch that was ever appended, as its leader wrote it.
+    pub(super) written: BTreeMap<(PartitionId, LeaderEpoch, Offset), Batch>,
+    epoch: LeaderEpoch,
+}
+
+impl History {
+    pub(super) fn new(choices: Stream) -> History {
+        History {
+            life: Life::of(choices),
+            before: None,
+            written: BTreeMap::new(),
+            epoch: LeaderEpoch::new(1),
+        }
+    }
+
+    /// Performs the next drawn operation.
+    pub(super) fn advance(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
+        match self.life.step() {
+            Step::Write(batch) => self.write(store, batch),
+            save @ Step::Save(_) => carry_out(store, &save),
+        }
+    }
+
+    /// Writes a batch. As in a cluster, an epoch and an offset identify a record.
+    pub(super) fn write(
+        &mut self,
+        store: &mut impl Storage,
+        mut batch: WriteBatch,
+    ) -> Result<(), StorageError> {
+        // The generator also lowers high watermarks, which a node never does.
+        batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
+        for change in &mut batch.logs {
+            if let What::Append(appended) = &mut change.what {
+                appended.epoch = self.epoch;
+                self.written.insert((change.partition, self.epoch, appended.first), appended.clone());
+            } else {
+                self.epoch = self.epoch.next();
+            }
+        }
+        let step = Step::Write(batch);
+        self.before = Some(self.life.clone());
+        self.life.done(&step);
+        carry_out(store, &step)
+    }
+
+    /// Appends `count` batches of about `bytes` each to the quiet partition.
+    pub(super) fn append(
+        &mut self,
+        store: &mut impl Storage,
+        count: u64,
+        bytes: usize,
+    ) -> Result<(), StorageError> {
+        let end = self.life.records.get(QUIET).map(|log| log.end()).unwrap_or_default();
+        let change = |number| {
+            let first = end.plus(number);
+            let value = first.value().to_le_bytes().repeat(bytes / 8).into();
+            let records = records::encode(&[Record { key: None, value }]);
+            let batch =
+                Batch { first, epoch: self.epoch, count: 1, stamp: None, time: WallSeconds(1), records };
+            Change { partition: QUIET, what: What::Append(batch) }
+        };
+        let logs = (0..count).map(change).collect();
+        self.write(store, WriteBatch { logs, ..WriteBatch::default() })
+    }
+
+    /// Installs a valid snapshot beyond all entries, with `bytes` of application state.
+    pub(super) fn install(&mut self, store: &mut impl Storage, bytes: usize) -> Result<(), StorageError> {
+        self.life.take_saved();
+        let Durable { snapshot, hard_state, .. } = &self.life.durable;
+        let old = snapshot.clone().expect("the node is a member");
+        let at = Position { index: LogIndex::new(old.at.index.value() + 1000), term: hard_state.term };
+        let snapshot = Some(Snapshot {
+            at,
+            state: ClusterState::default().snapshot(&Bytes::from(vec![7; bytes])),
+            ..old
+        });
+        let hard_state = Some(HardState { commit: at.index, ..*hard_state });
+        self.write(store, WriteBatch { snapshot, hard_state, ..WriteBatch::default() })
+    }
+
+    /// Checks what a start has found, and undoes the last write if a crash has lost it.
+    pub(super) fn check_start(&mut self, found: &Durable) {
+        if let Some(before) = self.before.take().filter(|_| !self.matches(found)) {
+            self.life = before;
+            self.epoch = self.epoch.next();
+        }
+        assert!(self.matches(found), "a start finds a state other than the one that was written");
+    }
+
+    fn matches(&self, found: &Durable) -> bool {
+        let of_raft = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
+        of_raft(found) == of_raft(&self.life.durable) && has_extents(found, &self.life.durable.logs)
+    }
+
+    /// Returns the batches that are not deleted.
+    pub(super) fn live(&self) -> Batches {
+        let mut live = Vec::new();
+        for (partition, log) in self.life.records.iter().filter(|(_, log)| log.start() < log.end()) {
+            live.extend(log.batches().map(|entry| (partition, entry.batch(entry.records.clone()))));
+        }
+        live
+    }
+
+    /// Reads from a replica that has not truncated any of the batches.
+    pub(super) fn copies(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
+        let own = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
+        own.iter().map(|batch| self.written[&(partition, batch.epoch, batch.first)].clone()).collect()
+    }
+
+    /// Checks that each live batch was found or reported as lost, and that nothing else was found.
+    pub(super) fn check_batches(&self, found: &Batches) {
+        let live = self.live();
+        let (lost, intact): (Vec<_>, Vec<_>) = found.iter().partition(|(_, batch)| batch.records.is_empty());
+        let is_lost = |(partition, batch): &(PartitionId, Batch)| {
+            lost.iter()
+                .any(|(id, gap)| id == partition && gap.first < batch.end() && batch.end() <= gap.end())
+        };
+        let extents = |all: &Batches| {
+            Vec::from_iter(all.iter().map(|(id, batch)| {
+                format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len())
+            }))
+        };
+        assert!(
+            live.iter().filter(|batch| !is_lost(batch)).eq(intact),
+            "a full read returns {:?}, not {:?}",
+            extents(found),
+            extents(&live)
+        );
+    }
+}
+
+/// Recovers a store, and reads all of its batches.
+pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError> {
+    let (logs, mut found) = (store.recover()?.logs, Vec::new());
+    store.read_all(&logs, &mut |partition, batch| {
+        found.push((partition, batch));
+        true
+    })?;
+    let mut visits = 0;
+    store.read_all(&logs, &mut |_, _| {
+        visits += 1;
+        false
+    })?;
+    assert_eq!(visits, found.len().min(1), "a read continues after its visitor has declined");
+    found.sort_by_key(|(partition, _)| *partition);
+    Ok(found)
+}

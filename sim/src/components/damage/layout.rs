@@ -1,0 +1,85 @@
+//! The files of a segment log, as far as it takes to aim damage and to imitate other releases.
+
+use core::ops::Range;
+
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
+use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::wire::codec;
+
+use crate::cluster::storage::folder::SimFolder;
+
+pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
+pub(super) const RECORD_HEADER_BYTES: usize = 24;
+const FIRST_RECORD: usize = 4096;
+
+pub(super) fn names(disk: &SimFolder, prefix: &str) -> Vec<String> {
+    let mut names = disk.attach().list().expect("the directory is readable");
+    names.retain(|name| name.starts_with(prefix));
+    names
+}
+
+pub(super) fn overwrite(disk: &SimFolder, name: &str, at: usize, bytes: &[u8]) {
+    let mut file = disk.attach().open(name).expect("the file exists");
+    file.write(to_u64(at), bytes).and_then(|()| file.sync()).expect("the file does not grow");
+    disk.settle();
+}
+
+pub(super) fn remove(disk: &SimFolder, name: &str) {
+    disk.attach().remove(name).and_then(|()| disk.attach().sync()).expect("the directory is writable");
+    disk.settle();
+}
+
+/// Returns the records of a segment, up to the first invalid header.
+pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
+    let (mut records, mut at) = (Vec::new(), FIRST_RECORD);
+    let mut previous = None;
+    while let Some(header) = segment.get(at..at + RECORD_HEADER_BYTES) {
+        let length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
+        let end = at + RECORD_HEADER_BYTES + length;
+        if length == 0 || end > segment.len() || previous.is_some_and(|checksum| checksum != &header[16..20])
+        {
+            break;
+        }
+        previous = Some(&header[4..8]);
+        records.push(at..end);
+        at = end.next_multiple_of(8);
+    }
+    records
+}
+
+/// Rewrites an intact log as a release without seals would have written it.
+pub(super) fn remove_seals(disk: &SimFolder) {
+    // With another topic, a seal is only the high watermark of a log that does not exist.
+    let seal = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
+    let mut previous = [0; 4];
+    for name in names(disk, "log-") {
+        let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
+        let number_and_salt = bytes[16..32].to_vec();
+        for record in records(&bytes) {
+            let offset = to_u64(record.start).to_le_bytes();
+            let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
+            if let Some(at) = body.windows(seal.len()).position(|window| window == seal) {
+                body[at] = 1;
+            }
+            header[16..20].copy_from_slice(&previous);
+            let location = [&number_and_salt[..], &offset, &header[8..20], &[0; 4]].concat();
+            previous = crc32c(&[&location[..], body].concat());
+            header[4..8].copy_from_slice(&previous);
+            let own = crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous].concat());
+            header[20..].copy_from_slice(&own);
+        }
+        overwrite(disk, &name, 0, &bytes);
+    }
+    remove(disk, "checkpoint");
+}
+
+pub(super) fn crc32c(bytes: &[u8]) -> [u8; 4] {
+    let mut crc = u32::MAX;
+    for byte in bytes {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
+        }
+    }
+    (!crc).to_le_bytes()
+}

@@ -1,0 +1,42 @@
+//! Damages one store, and checks what a node and an operator can still do with it.
+//!
+//! ```text
+//!   history ─► segment log or redb ◄─ damage, crashes, a full disk
+//!                 ├─► start, read, scrub, repair
+//!                 ├─► verify, quarantine, salvage
+//!                 └─► backup ─► damage or forgery ─► restore, also into a used directory
+//! ```
+//!
+//! The rules are those of the guides to disk damage and backups. A store returns exactly what was written or an error, and an
+//! error needs damage that is severe enough to explain it.
+
+mod backups;
+mod faults;
+mod history;
+mod layout;
+mod marks;
+mod offline;
+mod redb_store;
+mod run;
+mod segments;
+
+use self::marks::Mark;
+use self::run::Run;
+use super::{Component, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// The world of one damaged store.
+pub struct Damage;
+
+impl Component for Damage {
+    fn command(&self) -> String {
+        "damage".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut run = Run::new(seed, narrates);
+        let play = if seed.is_multiple_of(10) { redb_store::play } else { segments::play };
+        let violation = caught(|| play(&mut run)).err();
+        Outcome { trace: 0, marks: run.marks.including(Mark::ALL), violation }
+    }
+}

@@ -1,0 +1,149 @@
+//! What happens to the damaged segment log of a stopped node: verification, quarantine, salvage and backup.
+
+use rivven_cluster::driver::{
+    Folder, ReadOnly, Salvage, SegmentStorage, Storage, StorageError, is_being_quarantined,
+    open_or_quarantine, quarantine_store,
+};
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::primitives::to_u64;
+
+use super::faults::{Faults, Severity};
+use super::history::read_all;
+use super::marks::Mark;
+use super::run::Run;
+use super::{backups, layout};
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
+use crate::kit::runtime::choice::below;
+
+fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
+    SegmentStorage::resume_sized(folder, &owner(), 0, SEGMENT_BYTES, |_| {})
+}
+
+/// Runs a drawn tool on a copy of the directory.
+pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+    let copy = disk.duplicate();
+    if run.choices.chance(1, 3) {
+        layout::remove(&copy, "checkpoint");
+    }
+    run.narrate(format_args!("an operator inspects {:?}", layout::names(&copy, "")));
+    let result = match run.choices.below(5) {
+        0 => return salvage(run, &copy, faults, ""),
+        1 => return start_on_partial_copy(run, &copy),
+        2 => SegmentStorage::open(ReadOnly(copy), &owner(), 0).and_then(|mut store| store.recover()).map(
+            |found| {
+                assert!(found == run.history.life.durable, "a full replay finds another state");
+            },
+        ),
+        _ => verify(run, copy),
+    };
+    if let Err(error) = result {
+        faults.excuse(&error, Severity::Records);
+    }
+}
+
+fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
+    let mut store = resume(ReadOnly(copy))?;
+    run.history.check_start(&store.recover()?);
+    let found = read_all(&mut store)?;
+    run.history.check_batches(&found);
+    let counted: u64 = store.survey()?.sizes.values().map(|(batches, _)| batches).sum();
+    assert!(found == run.history.live(), "a verification overlooks lost records");
+    assert_eq!(counted, to_u64(found.len()), "a verification miscounts the batches");
+    Ok(())
+}
+
+/// Checks that a store without its first segments is rejected, unless it no longer needs them.
+fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
+    let segments = layout::names(copy, "log-");
+    for name in &segments[..=below(&mut run.choices, segments.len())] {
+        layout::remove(copy, name);
+    }
+    let snapshots = layout::names(copy, "snapshot-");
+    if snapshots.is_empty() {
+        return;
+    }
+    if !layout::names(copy, "spare-").is_empty() && run.choices.chance(1, 4) {
+        for name in snapshots {
+            layout::remove(copy, &name);
+        }
+    }
+    run.narrate(format_args!("only {:?} were copied", layout::names(copy, "")));
+    if let Ok(found) = resume(copy.attach()).and_then(|mut store| store.recover()) {
+        run.history.check_start(&found);
+    }
+}
+
+/// Checks that a salvage invents no batch, and that harmless damage costs it nothing.
+fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
+    let mut salvage = match Salvage::read(ReadOnly(disk.attach()), &owner(), prefix) {
+        Ok(salvage) => salvage,
+        Err(StorageError::Open { .. }) => {
+            for name in layout::names(disk, &format!("{prefix}log-")) {
+                let is_damaged =
+                    faults.worst >= Severity::Sectors || faults.files.contains_key(&name[prefix.len()..]);
+                let is_empty = layout::records(&disk.content(&name).unwrap_or_default()).is_empty();
+                assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
+            }
+            return;
+        }
+        Err(error) => return faults.excuse(&error, Severity::Store),
+    };
+    let found = match read_all(&mut salvage) {
+        Ok(found) => found,
+        Err(error) => return faults.excuse(&error, Severity::Store),
+    };
+    for (partition, batch) in &found {
+        let written = &run.history.written[&(*partition, batch.epoch, batch.first)];
+        assert!(Batch { count: written.count, ..batch.clone() } == *written, "a salvage invents a batch");
+    }
+    for pair in found.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
+        assert_eq!(pair[0].1.end(), pair[1].1.first, "a salvaged log is not consecutive");
+    }
+    assert!(
+        faults.worst > Severity::Harmless || found == run.history.live(),
+        "a salvage loses intact batches"
+    );
+    run.marks.add(Mark::Salvaged, (salvage.lost_writes() > 0).into());
+}
+
+/// Checks that a rejected store never passes for a fresh or an older one, even if its quarantine is interrupted.
+pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+    disk.settle();
+    let is_interrupted = run.choices.chance(1, 3);
+    if is_interrupted && resume(disk.attach()).is_err_and(|error| !error.needs_correction()) {
+        quarantine_store(&disk.attach()).expect("the directory is writable");
+        disk.cut(Cut::Torn, &mut run.choices);
+        let was_begun = is_being_quarantined(&disk.attach());
+        let mut failing = disk.disk_faults();
+        failing.fails_next_sync = true;
+        disk.set_disk_faults(failing);
+        assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
+        assert_eq!(is_being_quarantined(&disk.attach()), was_begun, "a failed quarantine changes the marker");
+    }
+    let segments = [layout::names(disk, "log-"), layout::names(disk, "damaged.1.log-")].concat();
+    match open_or_quarantine(&disk.attach(), resume) {
+        Ok((_, found)) => assert_eq!(found.standing, FormationState::Damaged, "a quarantine leaves no trace"),
+        Err(error) => return assert!(error.needs_correction(), "a quarantine fails: {error}"),
+    }
+    disk.settle();
+    run.marks.add(Mark::Quarantined, 1);
+    let is_whole = layout::names(disk, "damaged.1.log-").len() == segments.len()
+        && layout::names(disk, "damaged.2.").is_empty();
+    assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
+    salvage(run, disk, faults, "damaged.1.");
+}
+
+/// Backs up the store, or what a salvage finds in it, and restores the backup.
+pub(super) fn back_up(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+    let result = if faults.worst <= Severity::Records && run.choices.chance(1, 3) {
+        backups::play(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), ""))
+    } else {
+        backups::play(run, || resume(ReadOnly(disk.attach())))
+    };
+    if let Err(error) = result {
+        faults.excuse(&error, Severity::Store);
+    }
+}

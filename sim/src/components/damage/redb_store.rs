@@ -1,0 +1,151 @@
+//! Damages the rows of a stopped redb store, or a batch under a running one.
+
+use redb::{ReadableTable as _, StorageBackend, TableDefinition, WriteTransaction};
+use rivven_cluster::driver::{Owner, RedbStorage, Storage, StorageError};
+use rivven_cluster::node::WriteBatch;
+use rivven_cluster::partition::log::{Change, Read, What};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::rng::Stream;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::backups;
+use super::history::QUIET;
+use super::marks::Mark;
+use super::run::Run;
+use crate::cluster::storage::block_device::Device;
+use crate::cluster::storage::suite::{knows_its_owner, owner};
+use crate::kit::runtime::choice::below;
+
+pub(super) fn play(run: &mut Run) {
+    let device = Device::default();
+    knows_its_owner(|owner| open(&device, owner).map(drop));
+    let mut store = open(&device, &owner()).expect("the disk is intact");
+    for _ in 0..run.choices.between(2, 25) {
+        run.history.advance(&mut store).expect("the disk is intact");
+        device.settle();
+    }
+    let snapshot = run.history.life.durable.snapshot.as_ref().expect("the node is a member");
+    store.save(snapshot).expect("the current snapshot can be saved again");
+    match run.choices.below(6) {
+        0 => repair(run, &device, &mut store).expect("only one batch is damaged"),
+        1 => {
+            run.history.install(&mut store, 0).expect("the disk is intact");
+            drop(store);
+            backups::play(run, || open(&device, &owner())).expect("the disk is intact");
+        }
+        _ => {
+            drop(store);
+            device.settle();
+            for _ in 0..4 {
+                start_on_damaged_copy(run, &device);
+            }
+        }
+    }
+}
+
+fn open(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
+    RedbStorage::open_backend(device.attach(), "the simulated device", owner)
+}
+
+/// Checks that a damaged batch fails only its own reads, and that a repair restores the state from before the damage.
+fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
+    let mut live = run.history.live();
+    live.retain(|(_, batch)| batch.records.len() > 32);
+    let Some((partition, batch)) = live.get(below(&mut run.choices, live.len().max(1))).cloned() else {
+        return Ok(());
+    };
+    let start = run.history.life.records.get(partition).expect("the batch is live").start();
+    if run.choices.chance(1, 2) {
+        let logs = vec![Change { partition, what: What::Truncate(batch.first.max(start).plus(1)) }];
+        run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
+    }
+    run.narrate(format_args!("the batch at {} of {partition} decays", batch.first));
+    device.settle();
+    let image = device.image();
+    let bytes = image.copy(0..image.len());
+    for (at, _) in
+        bytes.windows(batch.records.len()).enumerate().filter(|(_, window)| **window == batch.records)
+    {
+        StorageBackend::write(device, to_u64(at), &[!bytes[at]]).expect("the disk is writable");
+    }
+    // The store reads the damaged page only after other data has displaced it from the cache.
+    run.history.append(store, 400, 30_000)?;
+    let end = run.history.life.records.get(QUIET).expect("it was just written").end();
+    store.read(&Read { partition: QUIET, from: Default::default(), until: end, bytes: usize::MAX })?;
+
+    let read = Read { partition, from: start, until: batch.end(), bytes: usize::MAX };
+    match store.read(&read) {
+        Ok(found) => {
+            assert!(run.history.life.records.read(&read).starts_with(&found), "a read returns other batches")
+        }
+        Err(error) => assert!(batch.first <= start, "damage fails the read of an earlier batch: {error}"),
+    }
+    let is_lost = store.read(&Read { from: batch.first, ..read }).is_err();
+    let batches = run.history.copies(partition, start, batch.end());
+    let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
+    assert_eq!(result, UpkeepResult::Repaired(is_lost.into()), "a repair replaces exactly the lost batches");
+    if is_lost {
+        run.marks.add(Mark::RedbRepaired, 1);
+        assert!(store.recover()? == run.history.life.durable, "a repair changes the log");
+    }
+    Ok(())
+}
+
+fn start_on_damaged_copy(run: &mut Run, device: &Device) {
+    let copy = Device::default();
+    copy.replace(device.image());
+    damage(&mut run.choices, &copy).expect("the pages are intact");
+    match open(&copy, &owner()).and_then(|mut store| store.recover()) {
+        Ok(found) => assert!(found == run.history.life.durable, "a damaged row changes the state"),
+        Err(StorageError::Damaged { .. }) => run.marks.add(Mark::RedbRejected, 1),
+        Err(error) => panic!("a damaged row is not reported as damage: {error}"),
+    }
+}
+
+/// Changes a row through redb, so that the checksums of the pages stay valid.
+fn damage(choices: &mut Stream, device: &Device) -> Result<(), redb::Error> {
+    let database = redb::Builder::new().create_with_backend(device.attach())?;
+    let transaction = database.begin_write()?;
+    match choices.below(5) {
+        0 => damage_row::<u64>(choices, &transaction, "log", false)?,
+        1 => damage_row::<(u64, u64, u64)>(choices, &transaction, "snapshots", true)?,
+        _ => damage_row::<(u64, u32, u64)>(choices, &transaction, "partition batches", true)?,
+    }
+    Ok(transaction.commit()?)
+}
+
+fn damage_row<K: redb::Key + 'static>(
+    choices: &mut Stream,
+    transaction: &WriteTransaction,
+    name: &str,
+    may_remove: bool,
+) -> Result<(), redb::Error> {
+    let mut table = transaction.open_table(TableDefinition::<K, &[u8]>::new(name))?;
+    let mut rows = Vec::new();
+    for row in table.iter()? {
+        let (key, value) = row?;
+        rows.push((K::as_bytes(&key.value()).as_ref().to_vec(), value.value().to_vec()));
+    }
+    rows.retain(|(_, value)| value.len() > 8);
+    let Some((mut key, mut value)) = rows.get(below(choices, rows.len().max(1))).cloned() else {
+        return Ok(());
+    };
+    match choices.below(5) {
+        0 | 1 if may_remove => return Ok(table.remove(K::from_bytes(&key)).map(drop)?),
+        2 => value.truncate(below(choices, 12)),
+        3 => {
+            let at = below(choices, value.len());
+            value[at] ^= 1;
+        }
+        _ => {
+            // A copy under another key, with a checksum that is valid there.
+            let at = below(choices, key.len());
+            key[at] ^= 0x40;
+            let checksum = xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[8..]].concat());
+            value[..8].copy_from_slice(&checksum.to_le_bytes());
+        }
+    }
+    table.insert(K::from_bytes(&key), &value[..])?;
+    Ok(())
+}

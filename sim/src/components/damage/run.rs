@@ -1,0 +1,27 @@
+//! What all parts of a run share.
+
+use rivven_cluster::rng::{Seed, Stream};
+
+use super::history::History;
+use crate::components::Counts;
+
+pub(super) struct Run {
+    pub(super) choices: Stream,
+    pub(super) history: History,
+    pub(super) marks: Counts,
+    narrates: bool,
+}
+
+impl Run {
+    pub(super) fn new(seed: u64, narrates: bool) -> Run {
+        let seed = Seed::new(seed).child("damage", 0);
+        let history = History::new(seed.stream("history", 0));
+        Run { choices: seed.stream("choices", 0), history, marks: Counts::default(), narrates }
+    }
+
+    pub(super) fn narrate(&self, event: core::fmt::Arguments<'_>) {
+        if self.narrates {
+            println!("{event}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The processes of a node whose segment log is damaged while they write, read, scrub and repair it.
+
+use rivven_cluster::driver::{Folder, ReadOnly, SegmentStorage, Storage, StorageError};
+use rivven_cluster::node::WriteBatch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+
+use super::faults::{Fault, Faults, Severity};
+use super::marks::Mark;
+use super::run::Run;
+use super::{layout, offline};
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
+use crate::kit::runtime::choice::{below, pick};
+
+const PROCESSES: u64 = 6;
+/// Length of a segment in the few runs in which the store must divide its work into pieces, in bytes.
+const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
+/// Number of passes of the scrub after which no damage may be left.
+const PASSES: usize = 5;
+
+type Store = SegmentStorage<SimFolder>;
+
+struct Node<'a> {
+    run: &'a mut Run,
+    disk: SimFolder,
+    faults: Faults,
+    segment_bytes: u64,
+}
+
+pub(super) fn play(run: &mut Run) {
+    let lacks_seals = run.choices.chance(1, 5);
+    // Without a seal, no checksum detects further damage to a write that has a damaged payload.
+    let possible = if lacks_seals { &[Fault::Payload][..] } else { &Fault::ALL };
+    let kinds = (0..run.choices.between(1, 5)).map(|_| *pick(&mut run.choices, possible)).collect();
+    let segment_bytes =
+        if run.choices.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
+    let faults = Faults { kinds, lacks_seals, ..Faults::default() };
+    let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
+    node.fill().expect("the disk is intact");
+    for number in 1..=PROCESSES {
+        let Some(mut store) = node.start() else {
+            return offline::quarantine(node.run, &node.disk, &node.faults);
+        };
+        let result = if number < PROCESSES { node.work(&mut store) } else { node.back_up(&mut store) };
+        node.run.narrate(format_args!("the process ends with {result:?}"));
+        if let Some(error) = result.err().filter(|_| !node.disk.has_lacked_room()) {
+            node.faults.excuse(&error, Severity::Files);
+        }
+        let cut = *pick(&mut node.run.choices, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        node.disk.cut(cut, &mut node.run.choices);
+    }
+}
+
+impl Node<'_> {
+    fn resume<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
+        SegmentStorage::resume_sized(
+            folder,
+            &owner(),
+            self.run.choices.below(u64::MAX),
+            self.segment_bytes,
+            |_| {},
+        )
+    }
+
+    fn fill(&mut self) -> Result<(), StorageError> {
+        let mut store = self.resume(self.disk.attach())?;
+        let steps = *pick(&mut self.run.choices, &[2, 10, 10, 30, 30, 30, 60, 130]);
+        for _ in 0..steps {
+            self.run.history.advance(&mut store)?;
+            if self.run.choices.chance(1, 5) {
+                self.run.history.append(&mut store, 2, 600)?;
+            }
+            self.settle();
+        }
+        if self.segment_bytes == LARGE_SEGMENT_BYTES {
+            self.run.history.install(&mut store, 17 * 1024 * 1024)?;
+            while !self.scrub(&mut store, true)? {}
+            self.run.history.install(&mut store, 0)?;
+            self.run.history.append(&mut store, 4, 300 * 1024)?;
+        }
+        self.settle();
+        if self.faults.lacks_seals {
+            layout::remove_seals(&self.disk);
+        }
+        Ok(())
+    }
+
+    /// Makes the last operation final.
+    fn settle(&mut self) {
+        self.disk.settle();
+        self.run.history.before = None;
+    }
+
+    fn start(&mut self) -> Option<Store> {
+        self.run.narrate(format_args!("a process starts on {:?}", layout::names(&self.disk, "")));
+        self.disk.limit(None);
+        self.disk.forget_lack_of_room();
+        let is_verified = !layout::names(&self.disk, "verify-").is_empty();
+        let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
+        let opened = self.resume(self.disk.attach());
+        assert_eq!(opened.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
+        let severity = if is_verified { Severity::Records } else { Severity::Store };
+        let mut store = opened.inspect_err(|error| self.faults.excuse(error, severity)).ok()?;
+        let found = store.recover().expect("the store is open");
+        self.run.history.check_start(&found);
+        self.run.history.life.take_saved();
+        self.run.marks.add(Mark::StartedWithDamage, found.logs.damage().is_some().into());
+        Some(store)
+    }
+
+    /// Performs drawn operations. A crash can interrupt the last one.
+    fn work(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        let newest = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        if layout::records(&newest).is_empty() && self.run.choices.chance(1, 2) {
+            self.run
+                .narrate(format_args!("a batch is too large for the empty segment that a crash has left"));
+            self.run.history.append(store, 1, newest.len())?;
+        }
+        for _ in 0..self.run.choices.below(40) {
+            self.settle();
+            let files = layout::names(&self.disk, "log-");
+            match self.run.choices.below(40) {
+                0..5 => self.damage(store)?,
+                5..17 => _ = self.scrub(store, false)?,
+                17..20 => self.read(store),
+                20 | 21 => self.offer_any_batch(store)?,
+                22 | 23 => offline::inspect(self.run, &self.disk, &self.faults),
+                24 => self.fill_disk(),
+                25 => self.heal(store)?,
+                26 => self.scrub_unreadable_disk(store),
+                27 if self.run.choices.chance(1, 4) => store.verify_at_next_start(),
+                27 | 28 => {
+                    let bytes = 64 << self.run.choices.below(8);
+                    self.run.history.append(store, 1, bytes)?;
+                }
+                _ => self.run.history.advance(store)?,
+            }
+            if files != layout::names(&self.disk, "log-") && self.run.choices.chance(1, 8) {
+                return Ok(());
+            }
+        }
+        if self.run.choices.chance(1, 2) { self.heal(store) } else { Ok(()) }
+    }
+
+    fn newest_segment(&self) -> String {
+        layout::names(&self.disk, "log-").pop().expect("a log has a segment")
+    }
+
+    fn fill_disk(&mut self) {
+        self.run.narrate(format_args!("the disk fills up"));
+        self.disk.limit(Some(*pick(&mut self.run.choices, &[0, 0, 6000])));
+    }
+
+    fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        let old = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        // Only a later write proves that a damaged one was not torn.
+        store.write(&WriteBatch::default())?;
+        self.disk.settle();
+        let name = self.newest_segment();
+        let new = self.disk.content(&name).unwrap_or_default();
+        let unchanged = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
+        self.faults.inflict(self.run, &self.disk, &name, unchanged / 8 * 8);
+        Ok(())
+    }
+
+    fn read(&mut self, store: &mut Store) {
+        for _ in 0..8 {
+            if let Err(error) = self.run.history.life.try_records(store) {
+                self.faults.excuse(&error, Severity::Records);
+            }
+        }
+    }
+
+    /// Offers a batch that may be intact, deleted or replaced, as a late reply of another replica does.
+    fn offer_any_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        let written = &self.run.history.written;
+        let chosen = written.iter().nth(below(&mut self.run.choices, written.len().max(1)));
+        let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
+        let result = store.upkeep(&Upkeep::Repair { partition, batches: vec![batch.clone()] })?;
+        self.run.narrate(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
+        let is_repaired = matches!(result, UpkeepResult::Repaired(1..));
+        assert!(!is_repaired || !self.faults.files.is_empty(), "an intact store repairs a batch");
+        Ok(())
+    }
+
+    /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
+    fn scrub(&mut self, store: &mut Store, repairs_all: bool) -> Result<bool, StorageError> {
+        let UpkeepResult::Scrubbed(found) = store.upkeep(&Upkeep::Scrub)? else {
+            panic!("the log declines a scrub")
+        };
+        self.run.narrate(format_args!("{found:?}"));
+        assert!(
+            found.damaged.is_empty() || self.faults.worst >= Severity::Records,
+            "the scrub invents damage"
+        );
+        for (partition, offsets) in found.damaged {
+            let mut batches = self.run.history.copies(partition, offsets.start, offsets.end);
+            batches.retain(|_| repairs_all || self.run.choices.chance(1, 2));
+            let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
+            self.run.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
+        }
+        if found.is_snapshot_damaged {
+            assert!(self.faults.worst >= Severity::Store, "the scrub rejects an intact snapshot");
+            let life = &mut self.run.history.life;
+            life.take_saved();
+            store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
+        }
+        if found.wants_snapshot {
+            self.settle();
+            self.run.history.install(store, 100)?;
+        }
+        Ok(found.ends_pass)
+    }
+
+    /// Checks that the scrub does not take a passing failure of the whole disk for damage.
+    fn scrub_unreadable_disk(&mut self, store: &mut Store) {
+        if self.faults.worst > Severity::Records {
+            return;
+        }
+        let intact = self.disk.disk_faults();
+        let mut failing = intact;
+        failing.is_unreadable = true;
+        self.disk.set_disk_faults(failing);
+        for _ in 0..8 {
+            let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) else {
+                panic!("a failed read stops the scrub")
+            };
+            assert!(found.damaged.is_empty() && !found.is_snapshot_damaged, "a failed read counts as damage");
+        }
+        self.disk.set_disk_faults(intact);
+    }
+
+    /// Repairs everything, after which the earlier damage excuses nothing.
+    fn heal(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        if self.faults.worst == Severity::Harmless {
+            return Ok(());
+        }
+        self.run.narrate(format_args!("all damage is repaired"));
+        self.disk.limit(None);
+        for _ in 0..PASSES {
+            while !self.scrub(store, true)? {}
+            while store.tidy()? {}
+            self.settle();
+        }
+        self.run.history.life.check_records(store);
+        if self.faults.worst <= Severity::Store {
+            self.run.marks.add(Mark::Healed, (self.faults.worst == Severity::Store).into());
+            self.faults.worst = Severity::Harmless;
+        }
+        offline::inspect(self.run, &self.disk, &self.faults);
+        Ok(())
+    }
+
+    fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        self.run.history.install(store, 0)?;
+        self.settle();
+        self.damage(store)?;
+        offline::back_up(self.run, &self.disk, &self.faults);
+        Ok(())
+    }
+}
