@@ -16,7 +16,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use rivven_sim::components::{groups, links, load, stores};
+use rivven_sim::components::{
+    calls, clusters, damage, databases, groups, inputs, links, load, machines, metadata, nodes, placement,
+    raft, records, stores,
+};
 
 /// Deterministic simulator for rivven clusters: injects faults and checks invariants, reproducibly from a seed.
 ///
@@ -61,6 +64,28 @@ enum Command {
     Load(cli::component::Seeds),
     /// Test throughput and overhead of records on slow and long links.
     Links(cli::component::Seeds),
+    /// Test the client's retries with late, duplicated and arbitrary outcomes.
+    Calls(cli::component::Seeds),
+    /// Test misconfigured nodes, and clusters that share a name.
+    Clusters(cli::component::Seeds),
+    /// Test starts, repairs, salvage and backups of a damaged store.
+    Damage(cli::component::Seeds),
+    /// Test transfers, recoveries and restores of a state on disk.
+    Databases(cli::component::Seeds),
+    /// Test generated names, settings, policies and files.
+    Inputs(cli::component::Seeds),
+    /// Test the replicated state with a generated log, and restores at any index.
+    Machines(cli::component::Seeds),
+    /// Test the partition metadata and its controller.
+    Metadata(cli::component::Seeds),
+    /// Test three nodes with small limits under floods and mutated messages.
+    Nodes(cli::component::Seeds),
+    /// Test the planner, the hash ring and rendezvous hashing.
+    Placement(cli::component::Seeds),
+    /// Test a Raft group with any input in any role.
+    Raft(cli::component::Seeds),
+    /// Test one node's replicas with invalid requests and responses.
+    Records(cli::component::Seeds),
     /// Test rolling upgrades from earlier releases (needs the full git history).
     Releases(cli::releases::Arguments),
     /// Try every order of a few events, with three replicas or three SWIM members.
@@ -97,6 +122,17 @@ fn main() -> ExitCode {
         Some(Command::Load(seeds)) => seeds.run(&load::Load, 1000),
         Some(Command::Links(seeds)) => seeds.run(&links::Links, 1000),
         Some(Command::Groups(seeds)) => seeds.run(&groups::Groups, 1000),
+        Some(Command::Calls(seeds)) => seeds.run(&calls::Calls, 1000),
+        Some(Command::Clusters(seeds)) => seeds.run(&clusters::Clusters, 1000),
+        Some(Command::Damage(seeds)) => seeds.run(&damage::Damage, 1000),
+        Some(Command::Databases(seeds)) => seeds.run(&databases::Databases, 1000),
+        Some(Command::Inputs(seeds)) => seeds.run(&inputs::Inputs, 1000),
+        Some(Command::Machines(seeds)) => seeds.run(&machines::Machines, 1000),
+        Some(Command::Metadata(seeds)) => seeds.run(&metadata::ControlPlane, 1000),
+        Some(Command::Nodes(seeds)) => seeds.run(&nodes::Nodes, 1000),
+        Some(Command::Placement(seeds)) => seeds.run(&placement::Placements, 1000),
+        Some(Command::Raft(seeds)) => seeds.run(&raft::Consensus, 1000),
+        Some(Command::Records(seeds)) => seeds.run(&records::Records, 1000),
         Some(Command::Releases(arguments)) => cli::releases::run(&arguments),
         Some(Command::Explore(arguments)) => cli::explore::run(&arguments),
         Some(Command::Swim(arguments)) => cli::swim::run(&arguments),

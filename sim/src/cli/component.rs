@@ -1,4 +1,4 @@
-//! `replicas`, `stores`, `groups`, `load`, `links` and `swim`: run many seeds of one component world.
+//! Runs many seeds of one component world.
 
 use std::sync::Mutex;
 use std::time::Instant;

@@ -2,9 +2,20 @@
 //!
 //! They run far more seeds than the [cluster worlds](crate::cluster) in the same time, or check tighter bounds.
 
+pub mod calls;
+pub mod clusters;
+pub mod damage;
+pub mod databases;
 pub mod groups;
+pub mod inputs;
 pub mod links;
 pub mod load;
+pub mod machines;
+pub mod metadata;
+pub mod nodes;
+pub mod placement;
+pub mod raft;
+pub mod records;
 pub mod replicas;
 mod shared;
 pub mod stores;

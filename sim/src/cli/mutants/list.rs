@@ -15,14 +15,12 @@ pub(super) struct List {
 }
 
 /// The test that finds a mutant.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Stage {
     #[default]
     Pure,
     Turmoil,
-    /// SWIM members alone, with random faults.
-    Swim,
     /// The replicas of one partition, with random faults. A seed takes half a millisecond.
     Replicas,
     /// The threads of one store, with random faults. A seed takes a few milliseconds.
@@ -41,6 +39,9 @@ pub(super) enum Stage {
     Test,
     /// Only its [regression test](Mutant::regression), because few seeds reach the bug.
     Regression,
+    /// Any other component world, by its command.
+    #[serde(untagged)]
+    Component(String),
 }
 
 /// A mutant: a known bug.
@@ -83,7 +84,7 @@ pub(super) struct Mutant {
 
 impl Stage {
     /// Returns whether the simulator searches for the mutant, instead of a test.
-    pub(super) fn is_hunted(self) -> bool {
+    pub(super) fn is_hunted(&self) -> bool {
         !matches!(self, Stage::Test | Stage::Regression)
     }
 }

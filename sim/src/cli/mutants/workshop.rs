@@ -139,14 +139,14 @@ impl Profile {
 
 impl Stage {
     /// Returns how many seeds of this world count as one, since they are short.
-    fn seeds_in_one(self) -> u64 {
+    fn seeds_in_one(&self) -> u64 {
         match self {
             Stage::Replicas => REPLICAS_SEEDS,
             Stage::Store | Stage::Group | Stage::Load => STORE_SEEDS,
             Stage::Pure
             | Stage::Turmoil
             | Stage::Links
-            | Stage::Swim
+            | Stage::Component(_)
             | Stage::SmallMembers
             | Stage::SmallReplicas
             | Stage::Test
@@ -154,12 +154,12 @@ impl Stage {
         }
     }
 
-    fn control_seeds(self) -> u64 {
+    fn control_seeds(&self) -> u64 {
         match self {
             Stage::Turmoil => 10,
             Stage::Links => rivven_sim::components::links::CORNERS,
             Stage::Pure
-            | Stage::Swim
+            | Stage::Component(_)
             | Stage::Replicas
             | Stage::Store
             | Stage::Group
@@ -254,12 +254,12 @@ impl SourceCopy {
             }
         }
         let others = mutants.iter().filter(|mutant| mutant.world != Stage::Regression);
-        let hunts: BTreeSet<(Stage, &[String], &str)> =
-            others.map(|mutant| (mutant.world, &mutant.ignore[..], mutant.test.as_str())).collect();
+        let hunts: BTreeSet<(&Stage, &[String], &str)> =
+            others.map(|mutant| (&mutant.world, &mutant.ignore[..], mutant.test.as_str())).collect();
         for (world, ignore, test) in hunts {
             let sound = Mutant {
                 id: "(none)".to_owned(),
-                world,
+                world: world.clone(),
                 ignore: ignore.to_vec(),
                 test: test.to_owned(),
                 ..Mutant::default()
@@ -380,10 +380,10 @@ impl SourceCopy {
         select(&mut hunt, mutant);
         let seeds = seeds * mutant.world.seeds_in_one();
         let seeds = seeds.to_string();
-        match mutant.world {
+        match &mutant.world {
             Stage::Pure => hunt.args(["hunt", "--seeds", &seeds, "--world", "pure"]),
             Stage::Turmoil => hunt.args(["hunt", "--seeds", &seeds, "--world", "turmoil"]),
-            Stage::Swim => hunt.args(["swim", "--hunt", "--seeds", &seeds]),
+            Stage::Component(command) => hunt.args([command, "--hunt", "--seeds", &seeds]),
             Stage::Replicas => hunt.args(["replicas", "--hunt", "--seeds", &seeds]),
             Stage::Group => hunt.args(["groups", "--hunt", "--seeds", &seeds]),
             Stage::Links => hunt.args(["links", "--hunt", "--seeds", &seeds]),

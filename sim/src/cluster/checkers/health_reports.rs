@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::NotReady;
+use rivven_cluster::node::{NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::health::{judge, lacking};
@@ -44,8 +44,18 @@ impl Checkers {
         let formers = self.removed().filter_map(NodeId::new).filter(has_replicas);
         let true_reasons: Vec<String> =
             formers.map(|former| NotReady::TakingOver(former).to_string()).collect();
+        // A suspended node is no member, and may have lost its disk for good since.
+        let is_true = |problem: &Problem| {
+            matches!(problem, Problem::Suspended { node, .. }
+                if !is_present(*node) && self.committed.members().suspended().contains_key(node))
+        };
         let complains = |member: &MemberHealth| {
-            let problem = member.problems.first().filter(|_| is_complete).map(ToString::to_string);
+            let problem = member
+                .problems
+                .iter()
+                .find(|it| !is_true(it))
+                .filter(|_| is_complete)
+                .map(ToString::to_string);
             let what = member
                 .not_ready
                 .clone()

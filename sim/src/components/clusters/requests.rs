@@ -46,7 +46,9 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
     let next = NodeId::new(highest + 1).expect("not zero");
     let command = match fleet.draws.below(12) {
         0..=3 => {
-            return Request::ChangeMembers((0..fleet.draws.between(1, 2)).map(|_| draw_step(fleet)).collect());
+            return Request::ChangeMembers(
+                (0..fleet.draws.between(1, 2)).map(|_| draw_step(fleet)).collect(),
+            );
         }
         4 | 5 => {
             let (node, address) = (fleet.pick(&[node, next]), address(fleet.draw_host()));

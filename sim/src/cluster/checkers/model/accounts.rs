@@ -34,7 +34,7 @@ impl Accounts {
     /// Decodes a command, if it is for the ledger and the version in force has it.
     pub(super) fn command_in(&self, executed: &Executed) -> Option<Command> {
         let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
-        let (needs, command): (u16, Command) =
+        let (_, needs, command): (u8, u16, Command) =
             codec::decode(bare.strip_prefix(&own_command(&[])[..])?).ok()?;
         (needs.max(self.since) <= executed.version).then_some(command)
     }

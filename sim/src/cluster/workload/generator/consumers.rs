@@ -86,7 +86,7 @@ impl CheckedConsumer {
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> Made {
         let read = self.consumer.next_batches(actor.millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
-        let from = self.due.replace(batches.last()?.end()).unwrap_or(position.offset());
+        let from = self.due.replace(batches.last()?.end()).unwrap_or(batches[0].first);
         actor.require(self.consumer.is_checked(), &batches);
         actor.report(WorkloadEvent::Told(ClientResponse::Read {
             partition: position.partition(),

@@ -20,7 +20,9 @@ pub(super) async fn call(caller: &Caller) -> Made {
         true => actor.call(Client::members(client)).await.ok()?,
         false => actor.call(client.members_of_any_node()).await.ok()?,
     };
-    let MemberStatus { node, address, .. } = actor.pick(&members.members)?.clone();
+    // A learner may not have started yet, and on trial each call must succeed.
+    let is_asked = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
+    let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_asked))?.clone();
     actor.claim(When::EARLIER, members, |members, state| Some(are_members(members, state)));
     if actor.fails_one_in(12) {
         let to = actor.one_in(2).then_some(node);
