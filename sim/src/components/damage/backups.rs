@@ -1,7 +1,10 @@
 //! Backs up a store, and restores intact, damaged and forged copies of the backup into drawn directories.
 
 use bytes::Bytes;
-use rivven_cluster::driver::backup::{Backup, BackupError, OnGap, back_up, back_up_to, back_up_with};
+use rivven_cluster::KeyValue;
+use rivven_cluster::driver::backup::{
+    Backup, BackupError, OnGap, back_up, back_up_to, back_up_with, verify_database,
+};
 use rivven_cluster::driver::{Folder as _, Owner, SegmentStorage, Storage, StorageError, open_or_quarantine};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{BootId, NodeId};
@@ -55,6 +58,8 @@ pub(super) fn play<S: Storage>(
 ) -> Result<(), StorageError> {
     let batches = read_all(&mut open()?)?;
     let has_gaps = batches.iter().any(|(_, batch)| batch.records.is_empty());
+    let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
+    assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
     let folder = SimFolder::default();
     let is_taken = run.choices.chance(1, 4);
     if is_taken {

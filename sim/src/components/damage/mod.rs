@@ -16,6 +16,7 @@ mod history;
 mod layout;
 mod marks;
 mod offline;
+mod probes;
 mod redb_store;
 mod run;
 mod segments;

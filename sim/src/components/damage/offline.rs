@@ -18,7 +18,7 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::below;
 
-fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
+pub(super) fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
     SegmentStorage::resume_sized(folder, &owner(), 0, SEGMENT_BYTES, |_| {})
 }
 

@@ -7,6 +7,8 @@ use crate::components::Counts;
 
 pub(super) struct Run {
     pub(super) choices: Stream,
+    /// Choices that affect only copies of the store.
+    pub(super) probes: Stream,
     pub(super) history: History,
     pub(super) marks: Counts,
     narrates: bool,
@@ -16,7 +18,13 @@ impl Run {
     pub(super) fn new(seed: u64, narrates: bool) -> Run {
         let seed = Seed::new(seed).child("damage", 0);
         let history = History::new(seed.stream("history", 0));
-        Run { choices: seed.stream("choices", 0), history, marks: Counts::default(), narrates }
+        Run {
+            choices: seed.stream("choices", 0),
+            probes: seed.stream("probes", 0),
+            history,
+            marks: Counts::default(),
+            narrates,
+        }
     }
 
     pub(super) fn narrate(&self, event: core::fmt::Arguments<'_>) {

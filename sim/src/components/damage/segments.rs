@@ -7,7 +7,7 @@ use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use super::faults::{Fault, Faults, Severity};
 use super::marks::Mark;
 use super::run::Run;
-use super::{layout, offline};
+use super::{layout, offline, probes};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
@@ -104,6 +104,7 @@ impl Node<'_> {
         let mut store = opened.inspect_err(|error| self.faults.excuse(error, severity)).ok()?;
         let found = store.recover().expect("the store is open");
         self.run.history.check_start(&found);
+        self.settle();
         self.run.history.life.take_saved();
         self.run.marks.add(Mark::StartedWithDamage, found.logs.damage().is_some().into());
         Some(store)
@@ -249,6 +250,7 @@ impl Node<'_> {
             self.faults.worst = Severity::Harmless;
         }
         offline::inspect(self.run, &self.disk, &self.faults);
+        probes::play(self.run, &self.disk, &self.faults);
         Ok(())
     }
 

@@ -1,0 +1,92 @@
+//! Further faults, each on a copy of the directory, so that the run continues whatever they destroy.
+
+use rivven_cluster::driver::{ReadOnly, Salvage, Storage, StorageError};
+use rivven_cluster::node::WriteBatch;
+use rivven_cluster::partition::upkeep::Upkeep;
+
+use super::faults::{Faults, Severity};
+use super::history::read_all;
+use super::layout;
+use super::offline::resume;
+use super::run::Run;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::suite::owner;
+use crate::kit::runtime::choice::{below, pick};
+
+/// Runs a drawn probe, if the store is intact.
+pub(super) fn play(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+    if faults.worst > Severity::Harmless {
+        return;
+    }
+    let copy = disk.duplicate();
+    let result = match run.probes.below(4) {
+        0 => end_at_gap(&copy),
+        1 => decay_under_salvage(run, &copy),
+        _ => scrub_failing_disk(run, &copy),
+    };
+    result.expect("the faults of a probe do not explain this error");
+}
+
+/// Checks that a log without the segments after a gap cannot start, but that those before it can be salvaged.
+fn end_at_gap(copy: &SimFolder) -> Result<(), StorageError> {
+    let names = layout::names(copy, "log-");
+    let Some(gap) = names.iter().position(|name| name.ends_with(".gap")) else { return Ok(()) };
+    for name in &names[gap + 1..] {
+        layout::remove(copy, name);
+    }
+    assert!(resume(copy.attach()).is_err(), "a log that ends with a gap starts");
+    let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), "");
+    assert_eq!(salvage.is_ok(), gap > 0, "a salvage misjudges the segments before a gap");
+    Ok(())
+}
+
+/// Checks that a salvage returns no records that decay after it has listed them.
+fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
+    let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), "")?;
+    let names = layout::names(copy, "log-");
+    garble(run, copy, &names);
+    match read_all(&mut salvage) {
+        Ok(found) => assert!(found == run.history.live(), "a salvage returns damaged records"),
+        Err(StorageError::Damaged { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Checks that a scrub reports a failed write, and that it keeps the intact batches on a full disk.
+fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
+    let is_full = run.probes.chance(1, 2);
+    if is_full {
+        for name in layout::names(copy, "spare-") {
+            layout::remove(copy, &name);
+        }
+        copy.limit(Some(0));
+    }
+    let mut store = resume(copy.attach())?;
+    copy.settle();
+    let names = layout::names(copy, "log-");
+    garble(run, copy, &names);
+    garble(run, copy, &names[names.len() - 1..]);
+    let mut failing = copy.disk_faults();
+    failing.fails_next_sync = !is_full;
+    copy.set_disk_faults(failing);
+    let scrubbed = (0..names.len() + 4).try_for_each(|_| store.upkeep(&Upkeep::Scrub).map(drop));
+    let result = scrubbed.and_then(|()| store.write(&WriteBatch::default()));
+    assert!(is_full || result.is_err(), "a failed sync is not reported");
+    if result.is_ok() {
+        run.history.check_batches(&read_all(&mut store)?);
+    }
+    Ok(())
+}
+
+/// Overwrites the second half of a gap, or all but the header of a record, in one of these files.
+fn garble(run: &mut Run, copy: &SimFolder, names: &[String]) {
+    let name = pick(&mut run.probes, names);
+    let bytes = copy.content(name).unwrap_or_default();
+    let records = layout::records(&bytes);
+    let range = match records.get(below(&mut run.probes, records.len().max(1))) {
+        Some(record) => record.start + layout::RECORD_HEADER_BYTES..record.end,
+        None => bytes.len() / 2..bytes.len(),
+    };
+    layout::overwrite(copy, name, range.start, &vec![0xff; range.len()]);
+}
