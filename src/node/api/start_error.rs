@@ -11,6 +11,9 @@ use crate::swim;
 /// Shortest allowed interval of repeated work.
 pub(in crate::node) const TIME_MIN: Duration = Duration::from_millis(1);
 
+/// Maximum length of a rack's name, in bytes. Heartbeats with a longer one are ignored.
+pub(in crate::node) const RACK_BYTES_MAX: usize = 255;
+
 /// The reason why a node cannot start. Its durable state is unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -122,4 +125,7 @@ pub enum LimitError {
         /// Value of the setting.
         found: Duration,
     },
+    /// The name of the rack has this many bytes, which no leader accepts.
+    #[error("the name of the rack has {0} bytes: use at most {RACK_BYTES_MAX}")]
+    LongRack(usize),
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::start_error::{LimitError, StartError, TIME_MIN};
+use super::start_error::{LimitError, RACK_BYTES_MAX, StartError, TIME_MIN};
 use crate::base::id::{BootId, ClusterName, NodeId, PeerName};
 use crate::base::primitives::to_u64;
 use crate::formation::{LISTENING_TIME, NAME_CACHE_TIME};
@@ -147,6 +147,9 @@ impl Partitioning {
     fn validate(&self) -> Result<(), StartError> {
         if self.weight == 0 {
             return Err(SettingsError::Weightless.into());
+        }
+        if let Some(rack) = self.rack.as_ref().filter(|rack| rack.len() > RACK_BYTES_MAX) {
+            return Err(LimitError::LongRack(rack.len()).into());
         }
         let controller::Settings { beat_interval, fence_delay, .. } = self.settings;
         if beat_interval.checked_mul(BEATS_MAX).is_none() {

@@ -87,3 +87,11 @@ fn payload_exceeding_message_size_is_too_large_regardless_of_limits() {
         "no follower could be sent it, nor what comes after it"
     );
 }
+
+#[test]
+fn rack_that_no_leader_would_register_is_rejected() {
+    let validate =
+        |length| Partitioning { rack: Some("r".repeat(length)), ..Partitioning::default() }.validate();
+    assert_eq!(validate(255), Ok(()));
+    assert_eq!(validate(256), Err(LimitError::LongRack(256).into()));
+}

@@ -13,6 +13,7 @@ use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::Ordered;
+use crate::node::api::start_error::RACK_BYTES_MAX;
 use crate::node::context::Context;
 use crate::node::context::work::Work;
 use crate::node::membership::changes::enrolling::superseded;
@@ -26,8 +27,6 @@ use crate::partition::planner::Change;
 use crate::raft::SoftState;
 use crate::swim::State;
 
-/// Maximum length of a rack's name, in bytes. Heartbeats with a longer one are ignored.
-const RACK_BYTES_MAX: usize = 255;
 /// Maximum number of partition changes that are accepted from one message.
 const HEARD_AT_ONCE: usize = 10_000;
 const REPORTS_MISSED_MAX: u32 = 10;
