@@ -564,9 +564,17 @@ impl Formation {
         self.founders().ok().flatten().filter(|_| self.may_pledge)
     }
 
+    /// Returns the message that tells a peer this node's state, and asks for the peer's.
+    pub(crate) fn greeting(&self) -> Message {
+        Message::Greeting {
+            standing: self.standing.clone(),
+            names: self.names(),
+            address: self.address.clone(),
+        }
+    }
+
     fn greet(&mut self, name: PeerName) {
-        let (standing, names, address) = (self.standing.clone(), self.names(), self.address.clone());
-        let message = Message::Greeting { standing, names, address };
+        let message = self.greeting();
         self.outputs.push_back(Output::Send { to: Addressee::Address(name), message });
     }
 

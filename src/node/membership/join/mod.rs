@@ -139,6 +139,11 @@ impl JoinState {
                 }
                 let names: Vec<PeerName> = cx.links.connected().cloned().collect();
                 for name in names {
+                    // Each side must know the other's founders: a link can lead to another cluster of the same name.
+                    if life != Life::Member {
+                        let greeting = PeerMessage::Formation(cx.formation.greeting());
+                        cx.send_when_durable(Peer::Address(name.clone()), greeting, None);
+                    }
                     let (to, message) = (Peer::Address(name), message.clone());
                     cx.send_when_durable(to, message, None);
                 }

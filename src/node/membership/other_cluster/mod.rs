@@ -233,8 +233,7 @@ impl OtherClusters {
         token: Token,
     ) -> Result<(), Refusal> {
         if matches!(self.met.get(&node), Some(ForeignNode::Joining(disk)) if *disk == token) {
-            let reason =
-                "this node has begun to join another cluster of the same name: empty its data directory";
+            let reason = "this node has begun to join another cluster of the same name: correct its peers, and join with a new directory and ID";
             return Err(Refusal::NotTakenIn { peer: cx.config.id, reason: reason.to_owned() });
         }
         Ok(())
