@@ -58,9 +58,11 @@ impl Controller {
     /// replicas a node has.
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
         let settles_after = self.settings.beat_interval * SETTLES_AFTER;
+        // A draining node takes over no leadership, but a reassignment to it must end before its replica can move on.
+        let is_draining = |node: NodeId| metadata.node(node).is_some_and(|record| record.is_draining);
         let is_due = |(node, watch): &(&NodeId, &Watch)| {
             let is_back = watch.active_for(now).is_some_and(|active| active >= settles_after)
-                && may_take_over(now, **node, watch, metadata);
+                && (may_take_over(now, **node, watch, metadata) || is_draining(**node));
             watch.unfit.has_lasted || (is_back && !watch.is_settled)
         };
         let mut due: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
@@ -90,7 +92,7 @@ impl Controller {
                 let election = match (is_unfit, partition.leader == Some(node)) {
                     (true, true) => self.successor(now, node, partition, metadata).map(Election::Designated),
                     (false, false) if partition.replicas.first() == Some(&node) => {
-                        may_return(node, partition).then_some(Election::Preferred)
+                        (may_return(node, partition) && !is_draining(node)).then_some(Election::Preferred)
                     }
                     (_, _) => continue,
                 };

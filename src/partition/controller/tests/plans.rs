@@ -368,6 +368,15 @@ fn rejected_change_of_an_earlier_plan_does_not_stop_a_drain() {
 
 #[test]
 fn reassignment_completes_after_its_only_target_is_elected() {
+    assert_completes_after_election(false);
+}
+
+#[test]
+fn reassignment_to_a_draining_node_completes_after_its_election() {
+    assert_completes_after_election(true);
+}
+
+fn assert_completes_after_election(is_draining: bool) {
     let mut world = World::new(3, 0);
     let spec = TopicSpec::for_test("t", 2, 1);
     world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2)]] }).unwrap();
@@ -379,6 +388,8 @@ fn reassignment_completes_after_its_only_target_is_elected() {
     world
         .execute(Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1)] })
         .unwrap();
+    let seen = world.metadata.node(id(1)).unwrap().changed;
+    world.execute(Command::SetDraining { node: id(1), seen, is_draining }).unwrap();
     world.restart(1);
     world.pass(SECOND * 30);
     assert_eq!(world.holds(2), 0);
