@@ -254,7 +254,7 @@ impl Timing {
 
     /// Returns how many times an update is sent in a cluster of `n` members.
     pub(super) fn retransmissions(&self, n: usize) -> u8 {
-        let times = self.retransmit * logarithm::digits(to_u64(n));
+        let times = self.retransmit.saturating_mul(logarithm::digits(to_u64(n)));
         u8::try_from(times.clamp(1, 60)).expect("it is at most 60")
     }
 

@@ -237,7 +237,7 @@ impl Symptoms {
         let ((address, since), gossip) = self.unheard_at.zip(cx.config.gossip.as_ref())?;
         let has_lasted = self.connected >= PATIENCE_REVIEWS
             && self.silent < PATIENCE_REVIEWS
-            && since + gossip.timing.period * GOSSIP_PERIODS <= cx.now;
+            && since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
         has_lasted.then_some(Problem::GossipBlocked { node, address })
     }
 

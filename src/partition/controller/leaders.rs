@@ -22,7 +22,7 @@ const DOUBLINGS_MAX: u32 = 6;
 impl Controller {
     /// Notes what the nodes report about their fitness to lead.
     pub(crate) fn set_speeds(&mut self, now: Instant, speed_of: &dyn Fn(NodeId) -> Speed) {
-        let settles_after = self.settings.beat_interval * SETTLES_AFTER;
+        let settles_after = self.settings.beat_interval.saturating_mul(SETTLES_AFTER);
         for (node, Watch { speed, unfit: periods, .. }) in &mut self.watches {
             *speed = speed_of(*node);
             if periods.waits_until + self.settings.calm <= now {
@@ -32,8 +32,8 @@ impl Controller {
             let has_lasted = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if has_lasted {
                 periods.count = periods.count.saturating_add((!periods.has_lasted).into());
-                periods.waits_until =
-                    now + settles_after * (1 << periods.count.saturating_sub(1).min(DOUBLINGS_MAX));
+                periods.waits_until = now
+                    + settles_after.saturating_mul(1 << periods.count.saturating_sub(1).min(DOUBLINGS_MAX));
             }
             periods.has_lasted = has_lasted;
         }
@@ -57,7 +57,7 @@ impl Controller {
     /// It processes one node after the other, and limits the work per review, so that a review stays short however many
     /// replicas a node has.
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
-        let settles_after = self.settings.beat_interval * SETTLES_AFTER;
+        let settles_after = self.settings.beat_interval.saturating_mul(SETTLES_AFTER);
         // A draining node takes over no leadership, but a reassignment to it must end before its replica can move on.
         let is_draining = |node: NodeId| metadata.node(node).is_some_and(|record| record.is_draining);
         let is_due = |(node, watch): &(&NodeId, &Watch)| {

@@ -278,7 +278,7 @@ impl Controller {
     pub fn hear(&mut self, now: Instant, beat: Heartbeat, metadata: &Metadata) {
         let record = metadata.node(beat.registration.node);
         let watch = self.watches.entry(beat.registration.node).or_default();
-        watch.hear(now, beat, record, self.settings.beat_interval * 3);
+        watch.hear(now, beat, record, self.settings.beat_interval.saturating_mul(3));
     }
 
     /// Handles the result of a command, proposed by this controller or by an operator.
@@ -350,7 +350,7 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
-        if now.saturating_since(self.reviewed) > self.settings.beat_interval * 2 {
+        if now.saturating_since(self.reviewed) > self.settings.beat_interval.saturating_mul(2) {
             self.since = now;
         }
         self.reviewed = now;
@@ -424,7 +424,7 @@ impl Controller {
     /// Records a command as in progress. Returns false if there is one for the same subject already.
     fn ask(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject(command) else { return true };
-        let until = now + self.settings.beat_interval * RETRY_AFTER_BEATS;
+        let until = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_BEATS);
         let is_new = !self.in_progress.contains_key(&subject);
         if is_new {
             self.in_progress.insert(subject, (until, LogIndex::default()));

@@ -132,7 +132,7 @@ impl Controller {
         }
         let is_due = now >= self.moves.plans_at || is_other;
         if self.moves.draft.is_none() && is_due {
-            self.moves.plans_at = now + self.settings.beat_interval * PLANS_EVERY;
+            self.moves.plans_at = now + self.settings.beat_interval.saturating_mul(PLANS_EVERY);
             let patience = Some(self.settings.plan_patience);
             let absent = self
                 .watches

@@ -64,7 +64,7 @@ impl Controller {
             || matches!(self.moves.search, SearchState::Requested | SearchState::Running);
         // The metadata does not show a copy that is only proposed.
         let is_waiting = || self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)));
-        let grace = self.settings.replace_after.min(self.settings.beat_interval * GRACE_BEATS);
+        let grace = self.settings.replace_after.min(self.settings.beat_interval.saturating_mul(GRACE_BEATS));
         let is_due = self.redundancy.since.is_some_and(|since| since + grace <= now) && !grace.is_zero();
         if !is_due || is_planning || is_waiting() {
             return Vec::new();

@@ -181,7 +181,7 @@ impl Controller {
             return Verdict::Fence(FenceReason::New);
         }
         let until = if life == Some(Life::Dead) { delay } else { longest };
-        if silence < self.settings.beat_interval * 2 {
+        if silence < self.settings.beat_interval.saturating_mul(2) {
             Verdict::Well
         } else {
             Verdict::Silent(until - silence)
