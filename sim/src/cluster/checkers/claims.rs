@@ -15,11 +15,15 @@ impl Checkers {
         }
     }
 
-    /// Claims that a backup has the topics of its last index.
+    /// Claims that a backup has the topics of its last index, except those that were deleted while it ran.
     pub(super) fn claim_backup(&mut self, restored: &Restored) {
         let topics = Topics::of(&restored.metadata);
         let what = format!("a backup has {topics:?}");
-        let holds = Arc::new(move |state: &State| Some(*state.topics == topics));
+        let Some(present) = self.copies.metadata().map(Topics::of) else { return };
+        let holds = Arc::new(move |state: &State| {
+            let mut due = topics.ids().chain(state.topics.ids().filter(|id| present.get(*id).is_some()));
+            Some(due.all(|id| topics.get(id) == state.topics.get(id)))
+        });
         self.claimed(Claim { when: When::At(restored.last), what, holds });
     }
 

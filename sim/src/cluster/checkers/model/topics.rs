@@ -29,6 +29,10 @@ impl Topics {
         Topics(metadata.topics().map(|(id, record)| (id, topic(record))).collect())
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = TopicId> {
+        self.0.keys().copied()
+    }
+
     pub(crate) fn get(&self, id: TopicId) -> Option<&Topic> {
         self.0.get(&id)
     }
