@@ -46,11 +46,29 @@ pub struct Device {
     files: SimFolder,
     /// For each recent command of the device, the number of recent changes of the files before it.
     order: Arc<Mutex<Vec<usize>>>,
+    reuse: Arc<Mutex<Reuse>>,
+}
+
+/// Accounts for a file as if its engine reused all free pages before it took more space.
+///
+/// `Database::reusable_bytes` requires that. redb may instead write to a hole of its sparse file while it has free pages.
+#[derive(Default)]
+struct Reuse {
+    /// Bytes of the free pages that still take space.
+    spare_bytes: usize,
+    /// Bytes of the free pages whose space went to a write to a hole.
+    remapped_bytes: usize,
 }
 
 impl Default for Device {
     fn default() -> Device {
-        Device { disk: Arc::default(), attachment: 0, files: SimFolder::existing(), order: Arc::default() }
+        Device {
+            disk: Arc::default(),
+            attachment: 0,
+            files: SimFolder::existing(),
+            order: Arc::default(),
+            reuse: Arc::default(),
+        }
     }
 }
 
@@ -106,12 +124,31 @@ impl Device {
     }
 
     /// Returns the space that the device takes on its disk.
-    pub(crate) fn allocated_bytes(&self) -> u64 {
-        to_u64(lock(&self.disk).now().seen().allocated())
+    fn allocated_bytes(&self) -> usize {
+        let written = lock(&self.disk).now().seen().allocated();
+        written.saturating_sub(lock(&self.reuse).remapped_bytes)
+    }
+
+    /// Lets later writes reuse the space beyond the `used_bytes` of the engine, and returns its size.
+    ///
+    /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
+    pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
+        let written = self.reachable()?.now().seen().allocated();
+        let used = to_usize(used_bytes).min(written);
+        let before = self.allocated_bytes();
+        let allocated = before.max(used);
+        self.files.allocate_beside(allocated - before)?;
+        *lock(&self.reuse) = Reuse { spare_bytes: allocated - used, remapped_bytes: written - allocated };
+        Ok(to_u64(allocated - used))
+    }
+
+    /// Returns whether the engine must call [`reclaim`](Self::reclaim) after a commit, to keep the free space accurate.
+    pub(crate) fn has_remapped_pages(&self) -> bool {
+        lock(&self.reuse).remapped_bytes > 0
     }
 
     fn measure(&self) {
-        self.files.set_beside(to_usize(self.allocated_bytes()));
+        self.files.set_beside(self.allocated_bytes());
     }
 
     /// Reports all commands as done. Unsynced writes can still be lost.
@@ -171,6 +208,7 @@ impl Device {
     /// Replaces the contents. An empty image empties the device.
     pub fn replace(&self, image: Content) {
         lock(&self.disk).replace(CachedFile::of(image));
+        *lock(&self.reuse) = Reuse::default();
         self.settle();
         self.measure();
     }
@@ -213,7 +251,12 @@ impl Device {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if let Command::Write(offset, data) = &command {
-            self.files.allocate_beside(disk.now().seen().growth(*offset..offset + data.len()))?;
+            let growth = disk.now().seen().growth(*offset..offset + data.len());
+            let mut reuse = lock(&self.reuse);
+            let remapped = growth.min(reuse.spare_bytes);
+            self.files.allocate_beside(growth - remapped)?;
+            reuse.spare_bytes -= remapped;
+            reuse.remapped_bytes += remapped;
         }
         lock(&self.order).push(self.files.pending());
         disk.push(command);
@@ -337,6 +380,20 @@ mod tests {
         device.cut(Cut::Lost, &mut Seed::new(1).stream("power", 0));
         let device = device.attach();
         assert_eq!((read(&device, 0), read(&device, 1)), (1, 0));
+    }
+
+    #[test]
+    fn reclaimed_space_is_reused_once_before_the_disk_fills() {
+        let page = to_u64(PAGE_BYTES);
+        let device = Device::default();
+        device.set_capacity(2 * page);
+        write(&device, 0, 1);
+        write(&device, 1, 1);
+        assert_eq!(device.reclaim(page).unwrap(), page);
+        write(&device, 2, 1);
+        assert!(StorageBackend::write(&device, 3 * page, &[1]).is_err());
+        assert_eq!(device.reclaim(2 * page).unwrap(), 0);
+        assert_eq!(device.reclaim(3 * page).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 
     #[test]

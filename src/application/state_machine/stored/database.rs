@@ -106,6 +106,9 @@ pub trait Database: Send + 'static {
     /// If its files do not shrink, this is how a deletion ends a [full disk](crate::guide::state_on_disk#disk-space). A node
     /// asks only while space is short, at least once a second, and no transaction is open. So this is also the place to release
     /// space, such as a write-ahead log that readers have retained. The default is 0.
+    ///
+    /// Do not count free pages if the engine may fill the holes of a sparse file first, as redb does. The disk could then run
+    /// out of space while the node still reports room.
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
         Ok(0)
     }

@@ -135,7 +135,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
         let stats = self.database.begin_write()?.stats()?;
-        Ok(self.disk.allocated_bytes().saturating_sub(stats.allocated_pages() * to_u64(stats.page_size())))
+        Ok(self.disk.reclaim(stats.allocated_pages() * to_u64(stats.page_size()))?)
     }
 
     fn copy_method(&self) -> CopyMethod {
@@ -200,7 +200,11 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         }
         drop(records);
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
-        Ok(transaction.commit()?)
+        transaction.commit()?;
+        if self.disk.has_remapped_pages() {
+            self.reusable_bytes()?;
+        }
+        Ok(())
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
