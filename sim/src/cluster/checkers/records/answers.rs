@@ -156,14 +156,18 @@ impl Records {
             {
                 Ok(())
             }
-            ClientResponse::Trimmed { start, .. }
-            | ClientResponse::Deleted { start, .. }
-            | ClientResponse::Skipped { found: start, .. }
+            ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. }
                 if *start <= self.trimmed.get(&id).copied().unwrap_or_default() =>
             {
                 Ok(())
             }
-            ClientResponse::Skipped { found, .. } => {
+            ClientResponse::Skipped { offset, time, found, .. } => {
+                // If a deleted record had its timestamp from a fast clock, the remaining records can have earlier ones.
+                let start = self.trimmed.get(&id).copied().unwrap_or_default();
+                let mut skipped = committed.times.range(start.min(*found)..*found);
+                if *offset < start && skipped.all(|(_, written)| written < time) {
+                    return Ok(());
+                }
                 violation(format!("a search by time has skipped a record of {id} before {found}"))
             }
             ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. } => violation(

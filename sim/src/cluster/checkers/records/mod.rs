@@ -200,7 +200,11 @@ pub enum ClientResponse {
     Skipped {
         /// Partition of the records.
         partition: PartitionId,
-        /// The offset that it has found.
+        /// Offset of the record, which may have been deleted since it was read.
+        offset: Offset,
+        /// Timestamp of the record, or zero if it has none.
+        time: WallSeconds,
+        /// The offset that the search has found.
         found: Offset,
     },
     /// The log of a partition lacks records that a consumer has read.
@@ -215,6 +219,8 @@ struct Committed {
     end: Offset,
     /// Batches by their first offset, with the leader epoch in which each was committed.
     batches: BTreeMap<Offset, (BatchMeta, LeaderEpoch)>,
+    /// Timestamp of each batch as a consumer sees it: zero if it has none.
+    times: BTreeMap<Offset, WallSeconds>,
     stamps: BTreeMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: BTreeMap<Bytes, Offset>,
@@ -564,6 +570,8 @@ impl Records {
                             ));
                         }
                         committed.add(id, batch.first, place, epoch)?;
+                        let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN);
+                        committed.times.insert(batch.first, time.unwrap_or_default());
                         let written = self.written.get(&(id, batch.first, batch.epoch));
                         if !self.has_equal_values {
                             let is_ordered =
@@ -671,6 +679,7 @@ impl Committed {
         };
         let Some(end) = self.batches.iter().find(lacks).map(|(first, _)| *first) else { return true };
         self.batches.split_off(&end);
+        self.times.split_off(&end);
         self.stamps.retain(|_, first| *first < end);
         self.values.retain(|_, offset| *offset < end);
         self.numbers.clear();

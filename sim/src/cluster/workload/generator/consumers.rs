@@ -151,7 +151,7 @@ impl CheckedConsumer {
             if let Some(found) =
                 found.ok().filter(|found| offset < *found && self.consumer.partition() == Some(partition))
             {
-                actor.report(WorkloadEvent::Told(ClientResponse::Skipped { partition, found }));
+                actor.report(WorkloadEvent::Told(ClientResponse::Skipped { partition, offset, time, found }));
             }
             return;
         }
