@@ -109,6 +109,11 @@ impl Index {
         self.logs.keys().copied()
     }
 
+    /// Returns the offset of the first record of a log.
+    pub(super) fn start(&self, partition: PartitionId) -> Option<Offset> {
+        self.logs.get(&partition).map(|log| log.start)
+    }
+
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
         let log = self.logs.get(&partition);

@@ -261,8 +261,13 @@ impl Replay {
             return logs::replay(listed, found);
         }
         match found {
-            LocatedChange::Appended(partition, entry) | LocatedChange::Moved(partition, entry) => {
-                self.summaries.add(*partition, entry)
+            LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
+            LocatedChange::Moved(partition, entry) => {
+                self.summaries.add(*partition, entry);
+                // A batch is moved whole, even if its first records were trimmed.
+                if let Some(start) = self.index.start(*partition).filter(|start| entry.first < *start) {
+                    self.summaries.change(*partition, &What::Trim(start));
+                }
             }
             LocatedChange::Changed(partition, what) => self.summaries.change(*partition, what),
         }
@@ -312,5 +317,28 @@ pub(super) fn change_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
     if let Some(first) = change.entries.first() {
         entries.truncate(entries.partition_point(|entry| entry.at.index < first.at.index));
         entries.extend(change.entries.into_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{LeaderEpoch, TopicId};
+    use crate::base::time::WallSeconds;
+    use crate::partition::log;
+
+    #[test]
+    fn trimmed_part_of_a_moved_batch_leaves_no_epoch_in_an_empty_log() {
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let [first, start, end] = [4, 6, 7].map(Offset::new);
+        let records = logs::PayloadLocation { segment: 2, at: 0, length: 100 };
+        let (epoch, time) = (LeaderEpoch::new(1), WallSeconds(1));
+        let moved = log::Entry { first, epoch, count: 3, stamp: None, time, length: 100, records };
+        let mut replay = Replay::default();
+        replay.extend_log(LogState { partition, start, end, high_watermark: start });
+        replay.change_log(&LocatedChange::Moved(partition, moved));
+        replay.change_log(&LocatedChange::Changed(partition, &What::Truncate(start)));
+        let found = replay.take_logs().stored().remove(0);
+        assert_eq!((found.start, found.end, found.epochs.iter().next()), (start, start, None));
     }
 }
