@@ -161,8 +161,13 @@ impl Content {
         let next = self.header(offset + record_bytes(body.len()));
         let mut possible =
             chains.into_iter().map(|(serial, before)| self.segment.header_of(offset, serial, before, body));
-        let header = possible
-            .find(|it| it.is_confirmed_by(&damaged) || next.is_some_and(|next| next.before == it.checksum))?;
+        // A header that continues a known predecessor is not stale.
+        let has_predecessor = offset > HEADER_BYTES;
+        let header = possible.find(|it| {
+            it.is_confirmed_by(&damaged)
+                || (has_predecessor && it.differs_only_in_checksum(&damaged))
+                || next.is_some_and(|next| next.before == it.checksum)
+        })?;
         self.correct_header(offset, &header.encode());
         Some(header)
     }

@@ -197,6 +197,11 @@ impl Header {
         // With a body as long as the encoded length, the location cancels out of `own`. A stale record would match it.
         self.checksum == damaged.checksum || (self.own == damaged.own && self.length != size_of::<u64>())
     }
+
+    /// Returns whether a damaged header differs from this one only in the checksum of the record.
+    pub(super) fn differs_only_in_checksum(&self, damaged: &Header) -> bool {
+        *self == Header { checksum: self.checksum, ..*damaged }
+    }
 }
 
 /// Finds the 32 bits of a number that a checksum covers, from the difference that they make to it.

@@ -303,6 +303,25 @@ fn damaged_header_of_a_segment_or_a_write_costs_no_record_and_is_written_back() 
 }
 
 #[test]
+fn damaged_header_of_an_empty_write_at_the_end_of_a_segment_is_rebuilt() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("log-0000000000000001");
+    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    store.write(&birth).unwrap();
+    let before = fs::read(&path).unwrap();
+    store.write(&WriteBatch::default()).unwrap();
+    drop(store);
+    let sound = fs::read(&path).unwrap();
+    let header = before.iter().zip(&sound).take_while(|(old, new)| old == new).count();
+    for at in 0..24 {
+        let mut bytes = sound.clone();
+        bytes[header + at] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        assert_eq!(open(folder.path()).corrected_bits(), 1, "byte {at}");
+    }
+}
+
+#[test]
 fn scrub_reports_a_damaged_snapshot_until_it_is_saved_again() {
     let folder = long_log(30);
     let snapshot = open(folder.path()).recover().unwrap().snapshot.unwrap();
