@@ -71,8 +71,10 @@ impl Engine {
             Some(Piece::Calls { after, calls }) => self.receive_calls(after, calls, length),
             Some(Piece::Rows(rows)) => self.receive_rows(source, self.snapshot_version, &rows, length),
             Some(Piece::VersionedRows(version, rows)) => self.receive_rows(source, version, &rows, length),
-            Some(Piece::File(file)) => self.receive_file(Some(source), &file),
-            Some(Piece::Nothing) | None => Ok(false),
+            Some(Piece::File(file)) if self.method == CopyMethod::File => {
+                self.receive_file(Some(source), &file)
+            }
+            Some(Piece::File(_) | Piece::Nothing) | None => Ok(false),
         }
     }
 
@@ -294,7 +296,9 @@ impl Engine {
         self.has_resumed = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
         let is_ours = spool.completed_for.is_none_or(|snapshot| snapshot == self.at || self.is_anchored());
-        if is_ours && spool.exists(directory)? {
+        // The earlier process may have had another copy method.
+        let can_install = self.method == CopyMethod::File || matches!(spool.content, Content::Rows(_));
+        if can_install && is_ours && spool.exists(directory)? {
             self.fetch.spool = Some(spool);
             return Ok(());
         }

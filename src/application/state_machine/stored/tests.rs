@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::messages::{FileId, FilePiece, Fragment, Piece};
 use super::*;
 use crate::base::id::NodeId;
 
@@ -118,6 +121,22 @@ fn binary_that_has_dropped_a_version_gets_rows_instead_of_its_commands() {
     let mut receiver = after(2..=2, &commands[..1]);
     transfer(&after(1..=2, &commands), &mut receiver);
     assert_eq!(receiver.query(b"second"), &b"\x01\0"[..]);
+}
+
+#[test]
+fn receiver_of_rows_ignores_a_piece_of_a_file() {
+    let file = FileId { id: 1, length: 4, piece_bytes: 4 };
+    let piece = FilePiece {
+        of: Revision::default(),
+        version: 1,
+        file,
+        offset: 0,
+        bytes: Bytes::from_static(b"file"),
+    };
+    let bytes = Bytes::from(seal(&Piece::File(piece)));
+    let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
+    let receiver = after(1..=1, &[b"first"]);
+    assert_eq!(receiver.handle.with(|engine| engine.receive(NodeId::new(1).unwrap(), &message)), Ok(false));
 }
 
 #[test]
