@@ -81,6 +81,17 @@ impl Raft {
         self.raw.raft.raft_log.commit_to(at.index.value());
     }
 
+    /// Commits a leader's log up to an index that was applied before its election, so that it can build a snapshot there.
+    ///
+    /// A leader has every entry that was committed in an earlier term (Raft §5.4). A follower's entry at that index may differ.
+    pub(crate) fn restore_commit(&mut self, index: LogIndex) {
+        let raft = &mut self.raw.raft;
+        let is_inherited = raft.raft_log.term(index.value()).is_ok_and(|term| (1..raft.term).contains(&term));
+        if raft.state == StateRole::Leader && is_inherited {
+            raft.raft_log.commit_to(index.value());
+        }
+    }
+
     /// Ends the transfer of a snapshot to `to`. raft-rs then continues with entries, or tries again.
     pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, arrived: bool) {
         let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };

@@ -61,12 +61,11 @@ impl<S: StateMachine> Node<S> {
     fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
         let Node { cx, state, .. } = self;
         let is_member = cx.membership().is_some_and(|members| members.contains(to));
-        if !cx.leads()
-            || !is_member
-            || cx.applied < index
-            || state.transfers.receivers().any(|(node, _)| node == to)
-        {
+        if !cx.leads() || !is_member || state.transfers.receivers().any(|(node, _)| node == to) {
             return;
+        }
+        if cx.applied < index {
+            return state.state_transfer.commit_copy(cx, index);
         }
         let is_recent = cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= index);
         if !is_recent || !state.transfers.begin(cx, to) {

@@ -22,6 +22,9 @@
 //! A new leader may need this very node for its quorum. It learns from the node's heartbeat responses that the node's snapshot
 //! is committed, and so can apply and offer that state. If the node's copy is ahead of all that the leader knows to be
 //! committed, the leader replaces the copy by its own.
+//!
+//! After a restart, the leader's own database can be ahead of the commit index of every node, and so are its copies. A database
+//! contains only committed entries, so a stalled leader commits up to such a copy, and can then build the snapshot for it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -280,6 +283,17 @@ impl StateTransfer {
         });
     }
 
+    /// Commits up to the index of a follower's copy, if this leader is stalled and its own database has reached that index.
+    pub(in crate::node) fn commit_copy(&self, cx: &mut Context, index: LogIndex) {
+        let is_in_database = !cx.lacks_state && index <= self.head;
+        if is_in_database
+            && is_stalled(cx)
+            && let Some(raft) = &mut cx.raft
+        {
+            raft.restore_commit(index);
+        }
+    }
+
     /// Sends the piece that a job has read.
     pub(in crate::node) fn handle_served(&mut self, cx: &mut Context, to: NodeId, piece: Bytes) {
         if let Some(number) = self.serving.remove(&to).filter(|_| !piece.is_empty()) {
@@ -300,9 +314,14 @@ fn other_source(cx: &Context) -> Option<NodeId> {
 
 /// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
 fn is_latest(cx: &Context) -> bool {
+    let Some(raft) = &cx.raft else { return false };
+    (raft.has_committed_in_its_term() || is_stalled(cx)) && raft.indexes().commit == cx.applied
+}
+
+/// Returns whether this node has led for several election timeouts without committing an entry of its term.
+fn is_stalled(cx: &Context) -> bool {
     let (Some(raft), Some((since, _))) = (&cx.raft, cx.leads_since) else { return false };
-    let is_stalled = cx.now >= since + cx.election_timeout() * STALLED_FACTOR;
-    (raft.has_committed_in_its_term() || is_stalled) && raft.indexes().commit == cx.applied
+    !raft.has_committed_in_its_term() && cx.now >= since + cx.election_timeout() * STALLED_FACTOR
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
@@ -343,6 +362,32 @@ impl Part for StateTransfer {
         if cx.is_on_disk {
             cx.lacks_state = true;
             self.running = self.running.map(|_| false);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::{elected, formed, start};
+    use crate::raft::{BIRTH, Content, Entry, Position};
+
+    #[test]
+    fn stalled_leader_commits_a_copy_only_if_its_own_database_contains_it() {
+        let at = Position { index: BIRTH.index.next(), term: BIRTH.term };
+        for (head, timeouts, commit) in [
+            (at.index, STALLED_FACTOR, at.index),
+            (at.index, 0, BIRTH.index),
+            (BIRTH.index, STALLED_FACTOR, BIRTH.index),
+        ] {
+            let mut durable = formed();
+            durable.entries.push(Entry { at, content: Content::Command(Bytes::new()) });
+            let mut node = elected(start(durable, Instant::ORIGIN));
+            let later = node.cx.now + node.cx.election_timeout() * timeouts;
+            node.cx.now = later;
+            let transfer = StateTransfer { head, ..StateTransfer::default() };
+            transfer.commit_copy(&mut node.cx, at.index);
+            assert_eq!(node.indexes().unwrap().commit, commit);
         }
     }
 }
