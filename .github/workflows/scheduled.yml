@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [api, browser, coverage, deny, fuzz, mutants, outside, regressions, releases, soak, sqlite]
+        stage: [api, browser, coverage, deny, fuzz, marks, mutants, outside, regressions, releases, soak, sqlite]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -40,6 +40,11 @@ impl Diff {
         Some(diff)
     }
 
+    /// Returns the changed source files.
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str).filter(|file| file.ends_with(".rs"))
+    }
+
     pub fn touches(&self, place: &Place) -> bool {
         self.0
             .get(&place.file)

@@ -100,11 +100,22 @@ fn run(arguments: &Arguments) -> Result<bool> {
     for outcome in &failed {
         println!("FAILED: rivven-sim {}", outcome.arguments);
     }
-    let is_enough = match arguments.at_most {
-        Some(percent) => report.is_within(percent),
-        None => diff.is_none() || report.is_covered(),
-    };
-    Ok(failed.is_empty() && is_enough)
+    for file in diff.iter().flat_map(Diff::files) {
+        if catalog.0.iter().all(|condition| condition.place.file != file) {
+            println!("not measured: {file} has no conditions that the simulator links");
+        }
+    }
+    if let Some(percent) = arguments.at_most.filter(|percent| !report.is_within(*percent)) {
+        println!(
+            "FAILED: more than {percent}% of the conditions of the sans-IO layers and `storage` are unreached"
+        );
+        return Ok(false);
+    }
+    if diff.is_some() && !report.is_covered() {
+        println!("FAILED: each condition with NO TEST needs a seed or a test");
+        return Ok(false);
+    }
+    Ok(failed.is_empty())
 }
 
 fn absolute(path: &Path) -> Result<PathBuf> {

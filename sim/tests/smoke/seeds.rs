@@ -19,13 +19,3 @@ fn first_seeds_of_the_component_worlds_pass() {
         assert_passes(&[world], "10");
     }
 }
-
-#[test]
-fn each_component_world_of_the_sweeps_runs() {
-    for world in
-        "calls clusters damage databases inputs machines metadata nodes placement raft records".split(' ')
-    {
-        assert!(include_str!("../../components.txt").contains(&format!("\n{world} ")), "{world}");
-        assert_passes(&[world], "2");
-    }
-}

@@ -144,7 +144,7 @@ impl Model {
             When::Never => {
                 let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
                 else {
-                    return Some(Ok(()));
+                    return self.states.values().any(|state| holds(state).is_some()).then_some(Ok(()));
                 };
                 return Some(broken(Rule::Model, format!("{what}, but has taken effect at index {index}")));
             }

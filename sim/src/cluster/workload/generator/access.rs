@@ -26,6 +26,19 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         }
         3 | 4 if actor.shape().uses_transactions() => {
             let sessions = caller.privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
+            if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
+                let meanwhile = actor.meanwhile();
+                let found = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
+                actor.claim(meanwhile, found, move |found, state| {
+                    Some(
+                        found.iter().map(|it| it.id).eq(state
+                            .sessions
+                            .as_ref()?
+                            .contains_key(&id)
+                            .then_some(id)),
+                    )
+                });
+            }
             actor.claim(meanwhile, sessions, |sessions, state| {
                 Some(sessions.iter().map(|it| (&it.id, &it.lifetime)).eq(state.sessions.as_ref()?.iter()))
             });
@@ -63,7 +76,7 @@ async fn change(caller: &Caller, name: Principal) -> Made {
         let is_revoked = state.policy.revocations().any(|it| *it == revocation);
         Some(match way {
             Way::Restrict => grants == Some(core::slice::from_ref(&grant)),
-            Way::Grant => grants.is_none_or(|grants| grants.contains(&grant)),
+            Way::Grant => grants.is_some_and(|grants| grants.contains(&grant)),
             Way::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),
             Way::Unrestrict => grants.is_none(),
             Way::Revoke => is_revoked,

@@ -1,6 +1,6 @@
 //! A client of the generator, with the objects that it has opened and what it has learned.
 
-use core::fmt::Debug;
+use core::fmt::{Debug, Display};
 use std::sync::Arc;
 
 use rivven_cluster::client::{ClientError, ClientSession, PartitionSettings};
@@ -58,7 +58,11 @@ impl Caller {
     pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
         if self.manager.is_none() {
             self.seen = self.actor.moment().committed;
-            let opened = PartitionManager::open(self.client.clone(), PartitionSettings::default());
+            let settings = PartitionSettings {
+                virtual_nodes: self.actor.pick([1, 16, 128])?,
+                ..PartitionSettings::default()
+            };
+            let opened = PartitionManager::open(self.client.clone(), settings);
             self.manager = self.actor.call(opened).await.ok().map(share);
         }
         self.manager.clone()
@@ -87,9 +91,12 @@ impl Caller {
         matches!(error, ClientError::Unknown(_))
     }
 
-    /// Returns the result of a call that must fail without an operator certificate.
+    /// Returns the result of a call that must fail without an operator certificate, and is permitted with one.
     #[track_caller]
-    pub(super) fn privileged<T: Debug, E>(&self, result: Result<T, E>) -> Option<T> {
+    pub(super) fn privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
+        if let Some(error) = result.as_ref().err().map(E::to_string).filter(|_| self.is_operator) {
+            self.actor.require(!error.contains(&node::Rejection::Forbidden.to_string()), &error);
+        }
         let value = result.ok()?;
         self.actor.require(self.is_operator, &value);
         Some(value)

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_cluster::client::{GroupEvent, GroupKeys, GroupPositions, GroupSettings, RecordPosition, StartAt};
+use rivven_cluster::client::{
+    GroupEvent, GroupKeys, GroupOptions, GroupPositions, GroupSettings, RecordPosition, StartAt,
+};
 use rivven_cluster::id::Offset;
 use rivven_cluster::{GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
 use super::caller::{Caller, Made};
-use crate::cluster::checkers::{Needs, State, When};
+use crate::cluster::checkers::{ClientResponse, Needs, State, When};
 use crate::cluster::workload::formats::GROUP;
 use crate::cluster::workload::names::FIRST_TOPIC;
 use crate::cluster::workload::records::report_records;
-use crate::cluster::workload::stage::{Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
 const OWN: &str = "spare/group";
@@ -51,14 +53,19 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                 Some(listed == positions(state, name)?.len().min(1))
             },
         ),
-        3 => actor.claim(
-            meanwhile,
-            actor.call(GroupPositions::delete(&group)).await.ok()?,
-            |had_any, state| Some(positions(state, OWN)?.is_empty() != *had_any),
-        ),
+        3 => delete(actor, &group).await?,
         4 | 5 => rewind(actor, &group).await?,
         _ => visit(actor, manager).await?,
     }
+    Some(())
+}
+
+async fn delete(actor: &Actor, group: &GroupPositions) -> Made {
+    let meanwhile = actor.meanwhile();
+    let had_any = actor.call(GroupPositions::delete(group)).await.ok()?;
+    actor.claim(meanwhile, had_any, |had_any, state| Some(positions(state, OWN)?.is_empty() != *had_any));
+    // A member may add other partitions between the call's read and its deletions.
+    actor.claim(meanwhile, had_any, |_, state| Some(!positions(state, OWN)?.contains_key(&0)));
     Some(())
 }
 
@@ -68,6 +75,10 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
     let position = actor.call_with(topic(), GroupPositions::find(group, number, start)).await.ok()?;
     let is_there = start != StartAt::Offset(offset) || position.offset() == offset;
     actor.require(position.partition().number == number && is_there, (start, &position));
+    if start == StartAt::Earliest {
+        let (partition, start) = (position.partition(), position.offset());
+        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }));
+    }
     let meanwhile = actor.meanwhile();
     actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;
     claim_stored(actor, meanwhile, position);
@@ -80,10 +91,20 @@ async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
     let settings = GroupSettings {
         lifetime: draw_lifetime(actor),
         begins_at_end: actor.one_in(4),
+        stops_at_difference: actor.one_in(2),
         ..GroupSettings::default()
     };
-    let mut member =
-        actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?;
+    let mut options = GroupOptions::from(settings.clone());
+    options.stops_at_deletion = true;
+    let mut member = match actor.one_in(3) {
+        true => actor
+            .call_with(topic(), GroupConsumer::join_with(manager, OWN, FIRST_TOPIC, options))
+            .await
+            .ok()?,
+        false => {
+            actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?
+        }
+    };
     let mut events = GroupConsumer::subscribe(&member);
     let batch = timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)))
         .await

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use rivven_cluster::client::{ClientError, ClientSession, Queue};
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Answer, Command, Entry, Range, TRANSACTIONS};
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::timeout;
@@ -69,6 +70,10 @@ async fn write(caller: &mut Caller, key: Bytes) -> Made {
                 let key = key.clone();
                 actor.require(found != expected, &found);
                 actor.claim(meanwhile, found, move |found, state| state.has_value(&key, found.as_ref()));
+            } else if let Ok(at) = &written {
+                let (key, before) = (key.clone(), When::At(LogIndex::new(at.index.value() - 1)));
+                actor
+                    .claim(before, expected, move |expected, state| state.has_value(&key, expected.as_ref()));
             }
             written
         }

@@ -27,14 +27,16 @@ const STRANGER: u64 = 9999;
 type Attempt = Option<(String, bool)>;
 
 pub(super) async fn call(caller: &mut Caller) -> Made {
-    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
-    let (what, has_succeeded) = match (actor.below(12), caller.is_operator) {
+    let actor = &caller.actor.clone();
+    let is_operator = actor.one_in(2);
+    let client = &actor.open(if is_operator { node::Caller::Operator } else { node::Caller::Client });
+    let (what, has_succeeded) = match (actor.below(12), is_operator) {
         (0..3, false) => trespass(actor, client).await?,
         (0..3, true) => change_members(actor, client).await?,
         (3..6, false) => change_metadata(actor, client, unpermitted).await?,
         (3..6, true) => change_metadata(actor, client, invalid).await?,
         (6, _) => oversize(actor, client).await?,
-        (7, _) => use_ended_session(actor, client).await?,
+        (7, _) => use_ended_session(actor, &caller.client).await?,
         (8, _) => change_policy(actor, client).await?,
         (_, _) => use_topic(actor, caller.manager().await?).await?,
     };

@@ -1,6 +1,6 @@
-//! The generator of calls: draws from the API of clients and operators, with all options and in any order.
+//! The generator of calls: draws from the API of clients and operators, with their options and in any order.
 //!
-//! Each call ends in a claim, which the model of the committed log judges. A [`Role`] is only a set of weights for the
+//! A result becomes a claim, which the model of the committed log judges. A [`Role`] is only a set of weights for the
 //! subjects. While faults occur, callers also abandon calls, and replace their clients.
 
 mod access;

@@ -58,7 +58,8 @@ async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }
         2 | 3 => {
-            let from = LogIndex::new(actor.moment().last.next().value().saturating_sub(actor.below(50)));
+            let end = actor.moment().last.next().value();
+            let from = LogIndex::new(end.saturating_sub(actor.below(actor.pick([50, end + 1])?)));
             let limit = actor.pick([0, 1, 5])?;
             let entries =
                 caller.privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;

@@ -10,6 +10,9 @@ use crate::cluster::checkers::{State, When};
 /// Number of tokens that one caller creates. A cluster with 64 valid ones would refuse those of the procedures.
 const TOKENS_MAX: usize = 10;
 
+/// Time by which the clock of a leader can be ahead of the time in its log. No run is longer.
+const AHEAD_SECONDS_MAX: u64 = 600;
+
 /// An ID that no token has, in all likelihood.
 const UNKNOWN: &str = "00000000";
 
@@ -78,8 +81,8 @@ fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
     let tokens = &state.tokens.as_ref()?.by_id;
     let agrees = |status: &TokenStatus| {
         tokens.get(&status.id).is_some_and(|token| {
-            // The leader's clock is ahead of the time in the log.
-            status.seconds_left <= token.expires.saturating_sub(state.time).as_secs()
+            let left = token.expires.saturating_sub(state.time).as_secs();
+            (left.saturating_sub(AHEAD_SECONDS_MAX)..=left).contains(&status.seconds_left)
                 && status.uses_left == token.uses_left
                 && status.admitted == token.admitted
         })

@@ -191,7 +191,7 @@ async fn served(
 fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: Option<u32>) -> Made {
     if !caller.may_have_written(&error) {
         caller.actor.claim(When::Never, error, move |_, state| {
-            Some(state.topics.named(&name)?.1.spec.retention.seconds == mark)
+            Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.spec.retention.seconds == mark))
         });
     }
     None

@@ -3,6 +3,7 @@
 use rivven_cluster::client::{MetadataEvent, PartitionError, RouteBy};
 use rivven_cluster::id::{LogIndex, PartitionId};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
+use rivven_cluster::partition::planner::PlanNode;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::{Client, PartitionManager};
 use tokio::time::timeout;
@@ -73,7 +74,7 @@ fn route(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
     let name = format!("topic-{}", actor.below(3));
     let by_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
     let count = PartitionManager::partitions(manager, &name).ok();
-    actor.require(by_key < count || by_key.or(count).is_none(), (by_key, count));
+    actor.require(by_key.map_or(count.is_none(), |number| Some(number) < count), (by_key, count));
     let number = actor.pick(0..8)?;
     actor.claim(copied, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
         let Some((topic, _)) = state.topics.named(&name) else {
@@ -98,7 +99,8 @@ fn inspect_copy(actor: &Actor, manager: &PartitionManager, copied: When) -> Made
     let owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
     let running = manager.progress().map(|(plan, _)| plan);
-    let changes = PartitionManager::plan(manager, Vec::new()).map(|plan| plan.changes).unwrap_or_default();
+    let more = Vec::from_iter(actor.one_in(2).then(|| PlanNode::new(node_id(9999))));
+    let changes = PartitionManager::plan(manager, more).map(|plan| plan.changes).unwrap_or_default();
     actor.claim(copied, owner, move |owner, state| {
         let active = active_nodes(state);
         Some(
