@@ -2,10 +2,12 @@
 
 use tokio::time::Instant;
 
+use crate::base::codec;
 use crate::base::id::PeerName;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::BoxFuture;
+use crate::wire::{HEADER_BYTES, REQUEST_BYTES_MAX};
 
 /// Carries the requests of a [`Client`](super::Client) in the simulator.
 pub trait SimulatedTransport: Send + Sync {
@@ -19,4 +21,14 @@ pub trait SimulatedTransport: Send + Sync {
 
     /// Fails all later requests.
     fn close(&self);
+}
+
+/// Rejects a request that a QUIC stream would not send, because it is too large for any node.
+pub(super) fn check_length(request: &Request) -> Result<(), Failure> {
+    // The body of a frame begins with the ID of the request.
+    let length = codec::encoded_length(&(0_u64, request));
+    if length > REQUEST_BYTES_MAX {
+        return Err(Failure::TooLarge(HEADER_BYTES + length));
+    }
+    Ok(())
 }
