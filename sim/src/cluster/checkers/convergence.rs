@@ -91,6 +91,12 @@ impl Checkers {
         is_missing.map_or(Ok(()), Err)
     }
 
+    /// Returns a number that changes while a reassignment copies records.
+    pub(crate) fn reassignment_progress(&self) -> u64 {
+        newest_metadata(&self.copies, &self.metadata)
+            .map_or(0, |metadata| self.records.reassignment_progress(metadata))
+    }
+
     /// Describes a voter that should lead instead of the leader, in a run without faults.
     pub fn preferred_voter(&mut self, shape: &Shape) -> Option<String> {
         if shape.trial != Some(Trial::Graceful) || !shape.has_priorities {

@@ -131,7 +131,7 @@ impl Phases {
             checkers.has_converged(shape, present);
             return true;
         };
-        let obstacle = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes;
+        let obstacle = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }

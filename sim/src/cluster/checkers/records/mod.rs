@@ -618,6 +618,19 @@ impl Records {
 }
 
 impl Records {
+    /// Returns the sum of the end offsets of the replicas that reassignments are waiting for.
+    pub(super) fn reassignment_progress(&self, metadata: &Metadata) -> u64 {
+        let mut sum = 0_u64;
+        for (id, record) in metadata.all_partitions() {
+            let Some(reassignment) = &record.reassignment else { continue };
+            for node in reassignment.target.iter().filter(|node| !record.in_sync.contains(node)) {
+                let log = self.logs.get(&node.value()).and_then(|logs| logs.get(id));
+                sum = sum.wrapping_add(log.map(Log::end).unwrap_or_default().value());
+            }
+        }
+        sum
+    }
+
     /// Returns the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
         self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
