@@ -300,6 +300,19 @@ impl Policy {
         (policy, changes)
     }
 
+    /// Reverses [`split_exact`](Self::split_exact). Unlike [`apply`](Self::apply), it keeps duplicate grants.
+    #[cfg(any(test, feature = "quic-base"))]
+    pub(crate) fn join_exact(&mut self, changes: &[Change]) {
+        for change in changes {
+            if let Change::Grant(client, exact) = change
+                && let Some(entry) = self.clients.get(client)
+            {
+                let grants = [entry.grants.as_slice(), exact.as_slice()].concat();
+                self.restrict(client, grants);
+            }
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.revoked.is_empty()
     }

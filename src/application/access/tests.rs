@@ -88,6 +88,17 @@ fn a_denial_keeps_a_name_on_one_short_line() {
 }
 
 #[test]
+fn duplicate_grants_survive_a_split_and_a_join() {
+    let exact = Grant::exact(Access::Write, Resource::Topic, "orders");
+    let prefix = Grant::new(Access::Read, Resource::Key, "shop/");
+    let mut policy = Policy::default();
+    policy.apply(&Change::Restrict(name("shop.client"), vec![exact.clone(), prefix.clone(), exact, prefix]));
+    let (mut joined, changes) = policy.split_exact();
+    joined.join_exact(&changes);
+    assert_eq!(joined, policy);
+}
+
+#[test]
 fn exact_grant_matches_one_name_and_never_passes_for_a_prefix() {
     let (shop, grants) = (name("shop.client"), [Grant::exact(Access::Write, Resource::Topic, "orders")]);
     let permissions = Permissions::new(&shop, &grants);

@@ -46,9 +46,7 @@ impl Reply {
         let Some((mut policy, exact)) = self.node_answer::<(Policy, Vec<Change>)>() else {
             return self.node_answer();
         };
-        for change in &exact {
-            policy.apply(change);
-        }
+        policy.join_exact(&exact);
         Some(policy)
     }
 
