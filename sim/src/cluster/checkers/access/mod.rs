@@ -2,7 +2,7 @@
 //!
 //! A command or a query needs it at its position in the log. Any other request needs it under every change that its
 //! node knows to be committed, with no delay: when it arrives, and again when records are returned. A node that has applied a
-//! removal serves the removed node no more.
+//! removal tells the removed node only the members and the lineage.
 
 mod model;
 
@@ -136,7 +136,7 @@ impl Permissions {
         let mut asked = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
         let needs = if asked.is_in_order || asked.mailbox.is_some() { &[][..] } else { &asked.needs };
         asked.objection = match is_removed {
-            true => (*request != Request::Members).then(|| format!("{} is removed", sender.principal)),
+            true => (!is_open_to_removed_nodes(request)).then(|| format!("{} is removed", sender.principal)),
             false => self.objection(commit, &sender, needs),
         };
         if let Some(mailbox) = asked.mailbox {
@@ -290,6 +290,12 @@ impl PendingRequest {
             applied: LogIndex::default(),
         }
     }
+}
+
+/// Returns whether a request asks for the members or the lineage (access.md, "Roles").
+fn is_open_to_removed_nodes(request: &Request) -> bool {
+    const LINEAGE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x15";
+    *request == Request::Members || matches!(request, Request::QueryStale { query } if query[..] == *LINEAGE)
 }
 
 /// Returns the results of the questions that a reply answers.
