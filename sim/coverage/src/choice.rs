@@ -33,12 +33,26 @@ fn choose(outcomes: &[Outcome]) -> Vec<&Outcome> {
     loop {
         candidates.retain(|(_, new)| !new.is_empty());
         let best = candidates.iter().min_by_key(|(outcome, new)| outcome.took.as_nanos() / new.len() as u128);
-        let Some(&(best, _)) = best else { return chosen };
+        let Some(&(best, _)) = best else { return prune(chosen) };
         for (_, new) in &mut candidates {
             new.retain(|branch| !best.branches.contains(branch));
         }
         chosen.push(best);
     }
+}
+
+/// Drops the seeds whose branches later choices have covered again, the slowest first.
+fn prune(mut chosen: Vec<&Outcome>) -> Vec<&Outcome> {
+    let mut by_time = chosen.clone();
+    by_time.sort_by_key(|outcome| outcome.took);
+    for seed in by_time.into_iter().rev() {
+        let others: Vec<&Outcome> =
+            chosen.iter().copied().filter(|other| other.arguments != seed.arguments).collect();
+        if seed.branches.iter().all(|branch| others.iter().any(|other| other.branches.contains(branch))) {
+            chosen = others;
+        }
+    }
+    chosen
 }
 
 #[cfg(test)]
@@ -60,5 +74,11 @@ mod tests {
         ];
         let names: Vec<&str> = choose(&seeds).iter().map(|seed| seed.arguments.as_str()).collect();
         assert_eq!(names, ["a", "b", "rare"]);
+    }
+
+    #[test]
+    fn fast_seed_is_dropped_if_a_necessary_one_covers_it() {
+        let seeds = [seed("fast", 1, &[1]), seed("rare", 60, &[1, 2])];
+        assert!(list(&seeds).ends_with("file.\nrare\n"));
     }
 }
