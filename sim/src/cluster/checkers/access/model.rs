@@ -66,7 +66,13 @@ impl Model {
             let matches = |grant: &Grant| {
                 if grant.is_exact { *name == grant.prefix } else { name.starts_with(&grant.prefix) }
             };
-            grants.iter().any(|it| covers(it) && it.resource == *resource && matches(it))
+            // Locks and groups are stored in system keys.
+            let is_system = |grant: &Grant| {
+                matches!((grant.resource, resource), (Resource::Key, Resource::Lock | Resource::Group))
+                    && !grant.is_exact
+                    && grant.prefix == rivven_cluster::kv::SYSTEM_PREFIX
+            };
+            grants.iter().any(|it| covers(it) && ((it.resource == *resource && matches(it)) || is_system(it)))
         };
         let missing = needs.iter().find(|need| !is_granted(need))?;
         Some(format!("{} lacks {missing:?}", sender.principal))
