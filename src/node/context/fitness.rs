@@ -25,6 +25,12 @@ impl Context {
         Fitness { obstacle, lag, last_delay: self.election_timeout() * UNKNOWN_FACTOR, ..Fitness::default() }
     }
 
+    /// Returns whether a member has reported its fitness within the interval of the reports.
+    pub(in crate::node) fn has_just_reported(&self, node: NodeId) -> bool {
+        let interval = self.config.timing.election_timeout.start;
+        self.reports.latest.get(&node).is_some_and(|(_, until)| *until + interval >= self.report_expiry())
+    }
+
     /// Returns whether a member lacks its state. It then votes, but acknowledges no entry and cannot lead.
     pub(in crate::node) fn is_fetching(&self, node: NodeId) -> bool {
         self.fitness_of(node).obstacle == Some(Unfitness::LacksState)

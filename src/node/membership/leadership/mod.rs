@@ -151,6 +151,10 @@ impl Leadership {
         let needed = needed << self.attempts.min(DOUBLINGS_MAX);
         let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
         let Some(to) = successors.into_iter().find(has_lasted) else { return };
+        // An older report may be that of an earlier process. A fit leader can wait for the next one.
+        if unfitness.is_none() && !cx.has_just_reported(to) {
+            return;
+        }
         self.rivals.clear();
         self.attempts = self.attempts.saturating_add(1);
         let is_slow = unfitness.is_some() && own.obstacle.is_none();

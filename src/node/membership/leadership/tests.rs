@@ -60,6 +60,22 @@ fn voter_with_the_highest_priority_takes_over_once() {
 }
 
 #[test]
+fn fit_leader_does_not_yield_to_an_outdated_report() {
+    let mut cluster = three_nodes();
+    let [leader, preferred, _] = roles(&cluster);
+    set_priority(&mut cluster, preferred, 9);
+    let reviews =
+        |cluster: &Cluster<KeyValue>| cluster.nodes[&leader].state.leadership.rivals.values().sum::<u32>();
+    while reviews(&cluster) < super::REVIEWS_IF_FIT - 2 {
+        cluster.pass(SECOND / 100);
+    }
+    let silent = cluster.nodes.get_mut(&preferred).unwrap();
+    silent.state.leadership.reviews_at = silent.cx.now + 60 * SECOND;
+    cluster.pass(10 * SECOND);
+    assert_eq!(resignations(&cluster), 0);
+}
+
+#[test]
 fn transfer_stands_without_priorities() {
     let mut cluster = three_nodes();
     let [_, follower, _] = roles(&cluster);
