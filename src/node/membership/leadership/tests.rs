@@ -66,7 +66,7 @@ fn fit_leader_does_not_yield_to_an_outdated_report() {
     set_priority(&mut cluster, preferred, 9);
     let reviews =
         |cluster: &Cluster<KeyValue>| cluster.nodes[&leader].state.leadership.rivals.values().sum::<u32>();
-    while reviews(&cluster) < super::REVIEWS_IF_FIT - 2 {
+    while reviews(&cluster) < REVIEWS_IF_FIT - 2 {
         cluster.pass(SECOND / 100);
     }
     let silent = cluster.nodes.get_mut(&preferred).unwrap();
