@@ -130,8 +130,7 @@ fn of_access(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()
 fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let mut all: Vec<_> =
         (0..generator::ADMINISTRATORS).map(|_| generator::program(actor(), Role::Administrator)).collect();
-    let (main, producers, consumers) =
-        (actor(), [(); records::PRODUCERS].map(|()| actor()), [actor(), actor()]);
+    let (main, producers, consumers) = (actor(), records::Workload::new(&actor), [actor(), actor()]);
     if (1..NEVER).contains(&shape.upgrade_at) && main.one_in(2) {
         all.push(Box::pin(operator::raise_level(actor())));
     }
@@ -140,10 +139,7 @@ fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
         else {
             return;
         };
-        let mut tasks = JoinSet::new();
-        for (number, actor) in producers.into_iter().enumerate() {
-            tasks.spawn(records::producer(actor, Arc::clone(&manager), number));
-        }
+        let mut tasks = producers.spawn(&manager);
         for actor in consumers {
             tasks.spawn(generator::program(actor, Role::Consumer(Arc::clone(&manager))));
         }

@@ -23,19 +23,24 @@ use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
-/// Number of producers in a run.
-pub(super) const PRODUCERS: usize = 3;
+/// Three producers in one process.
+pub struct Workload([Actor; 3]);
 
-/// Returns the program of a producer, by its number from 0.
-pub(super) fn producer(
-    actor: Actor,
-    manager: Arc<PartitionManager>,
-    number: usize,
-) -> impl Future<Output = ()> {
-    let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| number == 0);
-    let is_hasty = number == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
-    let timeout = if is_hasty { actor.millis(2, 30) } else { actor.timeout() };
-    produce(actor, manager, acks.unwrap_or(Acks::All), timeout)
+impl Workload {
+    pub(super) fn new(actor: impl Fn() -> Actor) -> Workload {
+        Workload([(); 3].map(|()| actor()))
+    }
+
+    pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        for (place, actor) in self.0.into_iter().enumerate() {
+            let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
+            let is_hasty = place == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
+            let timeout = if is_hasty { actor.millis(2, 30) } else { actor.timeout() };
+            tasks.spawn(produce(actor, Arc::clone(manager), acks.unwrap_or(Acks::All), timeout));
+        }
+        tasks
+    }
 }
 
 /// Prepares a manager for the batches of these producers.
