@@ -12,7 +12,8 @@
 //! ```
 //!
 //! So the whole list needs one build. Mutants outside of functions are left out, and so are those in functions that
-//! cannot have several bodies: `const` functions, and those that return an `impl Trait`.
+//! cannot have several bodies: `const` functions, and those that return an `impl Trait`. In the latter, a mutant that
+//! replaces an expression is selected in its place.
 
 use core::ops::Range;
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub struct Change<'a> {
     /// Position of the replaced text.
     pub range: Range<usize>,
     pub replace: &'a str,
+    /// Whether it replaces an expression by one of the same type.
+    pub is_expression: bool,
 }
 
 /// Returns the text with all changes that can be selected at runtime, and the numbers of the others.
@@ -37,7 +40,8 @@ pub fn join(text: &str, changes: &[Change<'_>]) -> Result<(String, Vec<usize>), 
     let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Change<'_>>)> = BTreeMap::new();
     let mut left_out = Vec::new();
     for change in changes {
-        match body_around(tokens.clone(), &change.range) {
+        let expression = change.is_expression.then(|| change.range.clone());
+        match body_around(tokens.clone(), &change.range).or(expression) {
             Some(body) => bodies.entry(body.start).or_insert((body, Vec::new())).1.push(change),
             None => left_out.push(change.number),
         }
@@ -50,7 +54,7 @@ pub fn join(text: &str, changes: &[Change<'_>]) -> Result<(String, Vec<usize>), 
         joined += "match *MUTANT {\n";
         for Change { number, range, replace } in changes {
             let (before, after) = (&text[body.start..range.start], &text[range.end..body.end]);
-            joined += &format!("{number} => {before}{replace}{after}\n");
+            joined += &format!("{number} => {before}{replace}{after},\n");
         }
         joined += &format!("_ => {}\n}} }}", &text[body.clone()]);
         copied = body.end;
@@ -107,7 +111,7 @@ mod tests {
 
     fn change(number: usize) -> Change<'static> {
         let start = TEXT.find(&format!("7{number}")).unwrap();
-        Change { number, range: start..start + 2, replace: "9" }
+        Change { number, range: start..start + 2, replace: "9", is_expression: false }
     }
 
     #[test]
@@ -115,12 +119,21 @@ mod tests {
         let (text, left_out) = join(TEXT, &[change(2), change(5), change(6)]).unwrap();
         assert!(left_out.is_empty());
         assert!(
-            text.contains("2 => { let one = '}'; self.sum + 9 }\n_ => { let one = '}'; self.sum + 72 }\n} }")
+            text.contains(
+                "2 => { let one = '}'; self.sum + 9 },\n_ => { let one = '}'; self.sum + 72 }\n} }"
+            )
         );
         assert!(text.contains("5 => { fn within() -> u32 { 9 } within() + 76 }"));
         assert!(text.contains("6 => { fn within() -> u32 { 75 } within() + 9 }"));
         assert_eq!(text.matches(VARIABLE).count(), 2, "each function selects once");
         assert!(text.parse::<TokenStream>().is_ok());
+    }
+
+    #[test]
+    fn expression_is_selected_in_a_function_that_cannot_have_several_bodies() {
+        let (text, left_out) = join(TEXT, &[Change { is_expression: true, ..change(4) }]).unwrap();
+        assert!(left_out.is_empty());
+        assert!(text.contains("4 => 9,\n_ => 74\n} }].into_iter()"), "{text}");
     }
 
     #[test]

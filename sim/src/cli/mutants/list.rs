@@ -55,6 +55,9 @@ pub(super) struct Mutant {
     /// Text to replace. The file must contain it exactly once.
     pub(super) find: String,
     pub(super) replace: String,
+    /// Whether both texts are expressions of the same type.
+    #[serde(default)]
+    pub(super) expression: bool,
     /// The test that finds it.
     pub(super) world: Stage,
     /// Whether only a state on disk shows the bug. Other seeds are skipped.

@@ -223,7 +223,12 @@ impl SourceCopy {
             let change = |place: &usize| {
                 let mutant = &mutants[*place];
                 let range = find(&text, mutant)?;
-                Ok(Change { number: place + 1, range, replace: &mutant.replace })
+                Ok(Change {
+                    number: place + 1,
+                    range,
+                    replace: &mutant.replace,
+                    is_expression: mutant.expression,
+                })
             };
             let changes: Vec<Change<'_>> = places.iter().map(change).collect::<Result<_, String>>()?;
             let joined = join(&text, &changes);
