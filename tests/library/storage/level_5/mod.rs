@@ -6,6 +6,7 @@
 //! "orders", with the records `order 0`, `1`, `2` and `5` in its first partition, and `order 3` and `4` in its second.
 
 mod key_value;
+mod quarantine;
 mod state_on_disk;
 
 use std::path::{Path, PathBuf};
