@@ -41,6 +41,7 @@ pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option
     let (checksum, body) = bytes.split_first_chunk()?;
     let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
     let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
+    replay.trim_summaries();
     let (first, last) = (*numbers.first()?, *replay.full.back()?);
     while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
         replay.before = replay.before.max(released.highest);

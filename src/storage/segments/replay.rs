@@ -273,6 +273,13 @@ impl Replay {
         }
     }
 
+    /// Trims the summaries to the starts of their logs. A checkpoint of 0.1.3 may include trimmed records of a moved batch.
+    pub(super) fn trim_summaries(&mut self) {
+        for log in self.index.states() {
+            self.summaries.change(log.partition, &What::Trim(log.start));
+        }
+    }
+
     fn forget_compacted(&mut self) {
         let compacted = self.entries.partition_point(|entry| entry.at.index.value() <= self.state.start());
         self.entries.drain(..compacted);
@@ -340,5 +347,19 @@ mod tests {
         replay.change_log(&LocatedChange::Changed(partition, &What::Truncate(start)));
         let found = replay.take_logs().stored().remove(0);
         assert_eq!((found.start, found.end, found.epochs.iter().next()), (start, start, None));
+    }
+
+    #[test]
+    fn trimmed_records_in_a_checkpoint_leave_no_epoch_in_an_empty_log() {
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let [first, start] = [4, 6].map(Offset::new);
+        let (epoch, time) = (LeaderEpoch::new(1), WallSeconds(1));
+        let trimmed = log::Entry { first, epoch, count: 2, stamp: None, time, length: 100, records: () };
+        let mut replay = Replay::default();
+        replay.extend_log(LogState { partition, start, end: start, high_watermark: start });
+        replay.summaries.add(partition, &trimmed);
+        replay.trim_summaries();
+        let found = replay.take_logs().stored().remove(0);
+        assert_eq!(found.epochs.iter().next(), None);
     }
 }
