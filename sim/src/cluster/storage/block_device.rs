@@ -52,6 +52,8 @@ pub struct Device {
 /// Accounts for a file as if its engine reused all free pages before it took more space.
 ///
 /// `Database::reusable_bytes` requires that. redb may instead write to a hole of its sparse file while it has free pages.
+/// So a real disk under redb can fill earlier than this one. Within a commit, a free page can also be both remapped and
+/// overwritten: only the next [`Device::reclaim`] charges for that.
 #[derive(Default)]
 struct Reuse {
     /// Bytes of the free pages that still take space.
