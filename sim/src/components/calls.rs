@@ -16,7 +16,6 @@ use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutp
 use rivven_cluster::id::{LogIndex, PeerName};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Rejection, Reply, Request};
-use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::raft::Position;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
@@ -24,6 +23,7 @@ use rivven_cluster::time::Instant;
 
 use super::{Component, Counts, Outcome};
 use crate::cluster::observe::coverage::marks;
+use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
 const STEPS: u64 = 400;
@@ -152,7 +152,7 @@ impl World {
     }
 
     fn answer(&mut self) {
-        let place = to_usize(self.random.below(to_u64(self.in_flight.len())));
+        let place = below(&mut self.random, self.in_flight.len());
         let is_duplicated = self.random.chance(1, 8);
         let Attempt { id, attempt, kind } =
             if is_duplicated { self.in_flight[place] } else { self.in_flight.swap_remove(place) };

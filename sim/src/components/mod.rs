@@ -6,6 +6,7 @@ pub mod calls;
 pub mod clusters;
 pub mod damage;
 pub mod databases;
+mod envelope;
 pub mod groups;
 pub mod inputs;
 pub mod links;

@@ -11,7 +11,6 @@ use rivven_cluster::node::{
     Caller, Event, LinkState, Message, NodeInput, NodeMachine, NodeOutput, Output, Peer, Reply, Request,
     Storage as _, WriteBatch,
 };
-use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
 use rivven_cluster::swim;
@@ -20,6 +19,7 @@ use rivven_cluster::time::{Instant, WallSeconds};
 use super::history::History;
 use super::host::{HOSTS, Host, Link, Process, address};
 use super::journal::Journal;
+use crate::kit::runtime::choice::pick;
 
 /// Time that a message, a connection or a write takes.
 const TICK: Duration = Duration::from_millis(40);
@@ -71,7 +71,7 @@ impl Fleet {
     }
 
     pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
-        items[to_usize(self.draws.below(to_u64(items.len())))].clone()
+        pick(&mut self.draws, items).clone()
     }
 
     /// Draws a host. It is often the same one, so that several steps concern it.

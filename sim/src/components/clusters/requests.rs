@@ -7,15 +7,10 @@ use rivven_cluster::partition::metadata::{Command, NodeState, Recovery, TopicSpe
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::raft::Step;
 use rivven_cluster::session::Proposal;
-use rivven_cluster::wire::codec;
-use serde::Serialize;
 
 use super::fleet::Fleet;
 use super::host::address;
-
-/// The prefix of a request to the node itself, and of its reply.
-pub(super) const ENVELOPE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
-const CHANGE_POLICY: u32 = 16;
+use crate::components::envelope::{self, CHANGE_POLICY};
 
 pub(super) fn send(fleet: &mut Fleet, host: u64) {
     let from = if fleet.draws.chance(1, 8) { Caller::Node(fleet.draw_node()) } else { Caller::Operator };
@@ -29,11 +24,6 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
             "{request:?} of {from:?} was not rejected: {reply:?}"
         );
     }
-}
-
-/// Encodes a request to the node itself, whose type is private.
-pub(super) fn envelope(tag: u32, content: &impl Serialize) -> Request {
-    Request::QueryStale { query: [ENVELOPE, &codec::encode(&(tag, content))].concat().into() }
 }
 
 pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
@@ -55,7 +45,12 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
             return Request::AddMember { node, address, votes: fleet.draws.chance(1, 2) };
         }
         6 => return Request::HandOver { to: Some(node) },
-        7 => return envelope(CHANGE_POLICY, &Change::Revoke(Revocation::Name(Caller::Node(next).into()))),
+        7 => {
+            return envelope::request(
+                CHANGE_POLICY,
+                &Change::Revoke(Revocation::Name(Caller::Node(next).into())),
+            );
+        }
         8 => {
             let from = fleet.node(host).metadata().feature_level();
             Command::SetFeatureLevel { from, to: from + 1 }

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::fleet::Fleet;
 use super::host::address;
 use super::marks::Mark;
-use super::requests::{ENVELOPE, envelope, is_revoked};
+use super::requests::is_revoked;
+use crate::components::envelope::{self, ENROLL, MARK};
 
-const ENROLL: u32 = 2;
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
 type Key = [u8; 32];
@@ -126,9 +126,9 @@ fn proof() -> Vec<u8> {
 
 /// Returns the checked response, or `None` if the node rejects the request.
 fn ask(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
-    let id = fleet.ask(host, Caller::Operator, envelope(ENROLL, request));
+    let id = fleet.ask(host, Caller::Operator, envelope::request(ENROLL, request));
     let Reply::Answer { answer, .. } = fleet.replies.get(&id)? else { return None };
-    let (response, _) = codec::decode_prefix(&answer[ENVELOPE.len()..]).expect("a response can be decoded");
+    let (response, _) = codec::decode_prefix(&answer[MARK.len()..]).expect("a response can be decoded");
     let node = fleet.node(host);
     let level = node.metadata().feature_level();
     let is_valid = match request {

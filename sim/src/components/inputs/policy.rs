@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::access::{Access, Change, Grant, PolicyError, Principal, Resource, Revocation};
-use rivven_cluster::node::{Caller, Reply, Request};
+use rivven_cluster::node::{Caller, Reply};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::wire::codec;
 
@@ -11,12 +11,11 @@ use super::grants::draw_grant;
 use super::marks::Mark;
 use super::node::Single;
 use crate::components::Counts;
+use crate::components::envelope::{self, CHANGE_POLICY};
 use crate::kit::runtime::choice::pick;
 
 const CLIENTS_MAX: usize = 1024;
 const REVOCATIONS_MAX: usize = 16_384;
-/// Beginning of the query that carries a change, in the wire format.
-const CHANGE_POLICY: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x10";
 
 pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     let client = |number| format!("{number}.client").parse().expect("a principal");
@@ -28,8 +27,7 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     changes.extend((0..30).map(|_| draw_change(draws)));
     let (mut single, mut model) = (Single::start(Seed::new(draws.draw())), Model::default());
     for change in changes {
-        let query = [CHANGE_POLICY, &codec::encode(&change)].concat().into();
-        match (model.apply(&change), single.ask(Request::QueryStale { query })) {
+        match (model.apply(&change), single.ask(envelope::request(CHANGE_POLICY, &change))) {
             (Ok(()), Reply::Done { .. }) => {}
             (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
                 let mark = if matches!(change, Change::Revoke(_)) {

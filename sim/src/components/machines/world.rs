@@ -94,18 +94,9 @@ impl World {
             Some((knob, NonZeroU16::new(*pick(&mut self.draws, &[0, 0, lowest, 2, 4]))?))
         };
         let _scope = KNOBS.into_iter().filter_map(lower).collect::<Knobs>().enter();
-        self.order(Command::RegisterNode(Registration {
-            node: node_id(1),
-            token: Token::new(1),
-            boot: BootId::new(1),
-            address: "host:1".parse().expect("an address"),
-            known: None,
-            ended: None,
-            is_durable: true,
-            weight: 1,
-            rack: None,
-            features: FEATURE_LEVEL,
-        }));
+        let address = "host:1".parse().expect("an address");
+        let new = Registration::new(node_id(1), Token::new(1), BootId::new(1), address);
+        self.order(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..new }));
         for _ in 0..self.draws.below(FEATURE_LEVEL.into()) {
             self.raise_level();
         }

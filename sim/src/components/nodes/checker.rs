@@ -9,10 +9,10 @@ use rivven_cluster::node::{CallId, Event, Message, OpaqueReply, Rejection, Reply
 use rivven_cluster::time::Instant;
 
 use super::application::Applied;
-use super::envelope::ExportResult;
 use super::marks::Mark;
 use super::settings::id;
 use crate::components::Counts;
+use crate::components::envelope::ExportResult;
 
 /// Maximum number of exports of a node, and the time for which an idle one keeps its place.
 const EXPORTS_MAX: usize = 4;

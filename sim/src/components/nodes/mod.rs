@@ -9,7 +9,6 @@
 mod application;
 mod checker;
 mod disk;
-mod envelope;
 mod forgery;
 mod marks;
 mod requests;

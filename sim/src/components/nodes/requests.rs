@@ -15,9 +15,9 @@ use rivven_cluster::session::{Proposal, Ticket};
 
 use super::application::{PANICKING_QUERY, VERBOSE_COMMAND};
 use super::checker::Expected;
-use super::envelope::{self, ExportRequest};
 use super::settings::{NODES, STRANGER, id, pick};
 use super::world::World;
+use crate::components::envelope::{self, ExportRequest};
 
 /// Maximum number of sessions that one request may end.
 const ENDED_MAX: usize = 1024;

@@ -10,6 +10,7 @@ use rivven_cluster::raft::Timing;
 use rivven_cluster::rng::Stream;
 
 use super::application::Behavior;
+use crate::kit::runtime::choice;
 
 /// Number of nodes.
 pub(super) const NODES: u64 = 3;
@@ -87,8 +88,7 @@ pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
 }
 
 pub(super) fn pick<T: Clone>(draws: &mut Stream, choices: &[T]) -> T {
-    let place = draws.below(u64::try_from(choices.len()).expect("a few"));
-    choices[usize::try_from(place).expect("a few")].clone()
+    choice::pick(draws, choices).clone()
 }
 
 pub(super) fn id(node: u64) -> NodeId {

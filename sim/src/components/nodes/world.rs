@@ -18,6 +18,7 @@ use super::application::Application;
 use super::checker::{Checker, Expected};
 use super::disk::Disk;
 use super::settings::{NODES, Settings, id, name};
+use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
 const WARM_UP: Duration = Duration::from_millis(350);
@@ -103,7 +104,7 @@ impl World {
     }
 
     pub(super) fn draw(&mut self, bound: usize) -> usize {
-        usize::try_from(self.draws.below(u64::try_from(bound).expect("a few"))).expect("a few")
+        below(&mut self.draws, bound)
     }
 
     pub(super) fn disk(&mut self, node: u64) -> &mut Disk {

@@ -7,6 +7,7 @@ use rivven_cluster::raft::{BIRTH, Change, MEMBERS_MAX, Membership, Step};
 use rivven_cluster::rng::Stream;
 use serde_json::json;
 
+use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::choice::pick;
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -19,15 +20,12 @@ enum Status {
 
 type Model = BTreeMap<NodeId, Status>;
 
-pub(super) fn node(id: u64) -> NodeId {
-    NodeId::new(id).expect("nodes count from 1")
-}
-
 /// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
 pub(super) fn draw_founders(draws: &mut Stream) -> Membership {
     let voters = draws.between(1, 6);
-    let membership = Membership::of_voters((1..=voters).map(node));
-    let steps: Vec<Step> = (voters + 1..=draws.between(voters, 6)).map(node).map(Step::AddLearner).collect();
+    let membership = Membership::of_voters((1..=voters).map(node_id));
+    let steps: Vec<Step> =
+        (voters + 1..=draws.between(voters, 6)).map(node_id).map(Step::AddLearner).collect();
     if steps.is_empty() {
         return membership;
     }
@@ -47,10 +45,12 @@ pub(super) fn draw_change(draws: &mut Stream, last: u64) -> Change {
     ];
     match draws.below(16) {
         0 | 1 => Change::Leave,
-        2 => Change::Steps((1..=draws.between(16, 18)).map(|id| Step::Demote(node(id))).collect()),
+        2 => Change::Steps((1..=draws.between(16, 18)).map(|id| Step::Demote(node_id(id))).collect()),
         _ => {
             let count = *pick(draws, &[0, 1, 1, 1, 2, 2, 2, 3]);
-            Change::Steps((0..count).map(|_| pick(draws, &kinds)(node(draws.between(1, last + 1)))).collect())
+            Change::Steps(
+                (0..count).map(|_| pick(draws, &kinds)(node_id(draws.between(1, last + 1)))).collect(),
+            )
         }
     }
 }
@@ -77,7 +77,7 @@ pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
 /// Applies drawn changes to a small or a full membership, and compares the results and the quorums with the model.
 pub(super) fn check_changes(draws: &mut Stream) {
     let size = *pick(draws, &[1, 2, 3, 4, 64]);
-    let mut model: Model = (1..=size).map(|id| (node(id), Status::Voter)).collect();
+    let mut model: Model = (1..=size).map(|id| (node_id(id), Status::Voter)).collect();
     let mut membership = Membership::of_voters(model.keys().copied());
     let mut outgoing = None;
     for round in 8..48 {

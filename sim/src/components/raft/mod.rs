@@ -20,9 +20,9 @@ use rivven_cluster::rng::Seed;
 
 use self::group::Group;
 use self::marks::Mark;
-use self::memberships::node;
 use self::settings::Settings;
 use super::{Component, Outcome};
+use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::panics::caught;
 
 /// Number of steps of a seed, and maximum number of steps that a tape decides.
@@ -75,7 +75,7 @@ fn play(seed: u64, narrates: bool) -> Outcome {
 /// Panics if an invariant is violated.
 pub fn play_tape(tape: &[u8]) -> usize {
     let draws = Seed::new(0).stream("raft", 0).behind(tape);
-    let mut group = Group::new(draws, &Membership::of_voters((1..=3).map(node)), &Settings::default());
+    let mut group = Group::new(draws, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
     for _ in 0..(tape.len() / 2).min(STEPS) {
         group.fault_or_progress();
     }

@@ -8,7 +8,8 @@ use rivven_cluster::raft::{Change, Input, Refusal, Snapshot};
 use super::group::{Group, slot_of};
 use super::marks::Mark;
 use super::member::Member;
-use super::memberships::{draw_change, node};
+use super::memberships::draw_change;
+use crate::cluster::world::identities::node_id;
 
 /// Maximum number of rounds without faults until every member has applied a new entry.
 const HEALING_ROUNDS_MAX: usize = 300;
@@ -24,7 +25,7 @@ impl Group {
             .position(Member::is_leader)
             .filter(|_| self.draws.chance(1, 2))
             .unwrap_or(any);
-        let peer = node(self.draws.between(1, to_u64(size) + 2));
+        let peer = node_id(self.draws.between(1, to_u64(size) + 2));
         match self.draw(40) {
             // A joint membership is brief, so its leader would otherwise hardly ever change.
             0..=19 if self.members[slot].raft.membership().is_joint() && self.draws.chance(1, 2) => {

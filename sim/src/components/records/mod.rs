@@ -28,13 +28,14 @@ use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::io::PartitionRequest;
 use rivven_cluster::partition::replicas::{Marks, Replicas, Settings};
-use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::{Instant, WallSeconds};
 
 use self::log::{Log, RETENTION_SECONDS, RETRIES_WITHIN};
 use super::{Component, Counts, Outcome};
 use crate::cluster::observe::coverage::marks;
+use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
 const OWN: NodeId = NodeId::new(1).expect("it is not zero");
@@ -199,7 +200,7 @@ impl World {
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[to_usize(self.random.below(to_u64(choices.len())))]
+        *pick(&mut self.random, choices)
     }
 
     fn narrate(&self, event: &dyn core::fmt::Debug) {

@@ -11,10 +11,10 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::partition::replicas::io::Output;
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::primitives::{to_u64, to_usize};
 
 use super::log::RETENTION_SECONDS;
 use super::{OWN, PEER, World};
+use crate::kit::runtime::choice::below;
 
 impl World {
     /// Carries out and checks all outputs, and returns them.
@@ -72,7 +72,7 @@ impl World {
         if self.reads.is_empty() {
             return;
         }
-        let place = to_usize(self.random.below(to_u64(self.reads.len())));
+        let place = below(&mut self.random, self.reads.len());
         let (id, read, result) = self.reads.swap_remove(place);
         self.narrate(&id);
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));

@@ -7,10 +7,12 @@ use rivven_cluster::node::Request;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
-const MARK: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+/// The prefix of such a request, and of its answer.
+pub(super) const MARK: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
 /// Tags of requests.
 pub(super) const HEALTH: u8 = 0;
+pub(super) const ENROLL: u8 = 2;
 pub(super) const ROOM_IS_BACK: u8 = 3;
 pub(super) const AWAIT_APPLIED: u8 = 7;
 pub(super) const EXPORT: u8 = 11;
