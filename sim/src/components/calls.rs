@@ -2,7 +2,7 @@
 //!
 //! The application also uses sessions that have ended, cancels requests, and sends commands that are too large. The invariants:
 //!
-//! * Each request that is not cancelled completes once, by its deadline.
+//! * Each request that is not cancelled completes once, by its deadline. It succeeds only with the reply that it has received.
 //! * A command that may have been applied is retried only under the same number, and is never reported as not applied.
 //! * A session gives each number to one command. A command that is too large is never sent.
 //! * An outcome that the client does not wait for has no effect.
@@ -97,6 +97,8 @@ struct Pending {
     /// Time of the last outcome that calls for a pause.
     paused_at: Option<Instant>,
     may_be_applied: bool,
+    /// The reply to the last attempt that has an outcome.
+    reply: Option<Reply>,
 }
 
 #[derive(Clone, Copy)]
@@ -146,7 +148,15 @@ impl World {
         };
         self.pending.insert(
             id,
-            Pending { kind, until, awaited: None, sent_to: None, paused_at: None, may_be_applied: false },
+            Pending {
+                kind,
+                until,
+                awaited: None,
+                sent_to: None,
+                paused_at: None,
+                may_be_applied: false,
+                reply: None,
+            },
         );
         self.handle(input);
     }
@@ -162,6 +172,7 @@ impl World {
         }
         if let Some(pending) = self.pending.get_mut(&id).filter(|it| it.awaited == Some(attempt)) {
             pending.awaited = None;
+            pending.reply = outcome.clone().ok();
             pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
             let is_redirect = matches!(
                 &outcome,
@@ -232,6 +243,7 @@ impl World {
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
         assert_eq!(pending.awaited.replace(attempt), None, "request {id} has two attempts in flight");
+        assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
         pending.sent_to = Some(to);
         assert_ne!(pending.paused_at, Some(self.now), "request {id} was repeated without a pause");
         assert!(
@@ -256,7 +268,11 @@ impl World {
         let is_command = matches!(pending.kind, Kind::Command | Kind::InSession);
         let may_be_applied = pending.may_be_applied || pending.awaited.is_some();
         match result {
-            Ok(reply) => self.marks.add(Mark::Applied, u64::from(is_command && *reply != Reply::Expired)),
+            Ok(reply) => {
+                assert_eq!(Some(reply), pending.reply.as_ref(), "request {id} ends with another reply");
+                assert!(!matches!(reply, Reply::Rejected(_) | Reply::Unknown), "{reply:?} is no success");
+                self.marks.add(Mark::Applied, u64::from(is_command && *reply != Reply::Expired));
+            }
             Err(ClientError::SessionExpired) => self.marks.add(Mark::Expired, 1),
             Err(ClientError::Unknown(_)) => {
                 assert!(

@@ -10,6 +10,7 @@ use rivven_cluster::kv::{
     self, Answer, Changes, Command, Operation, Outcome, Page, Query, Range, Refusal, Scan, Test, Transacted,
     Transaction,
 };
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
@@ -116,7 +117,9 @@ impl Keys {
             (holds && context.session.is_none()).then_some(Refusal::NoSession)
         };
         let result = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
-        if matches!(result, Err(Refusal::Compacted(_))) {
+        let reads_history =
+            operations.iter().any(|it| matches!(it, Operation::Scan(Scan { at: Some(_), .. })));
+        if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
             return;
         }
         assert_eq!(result.as_ref().err(), refusal.as_ref(), "wrong refusal of a transaction");
@@ -132,8 +135,10 @@ impl Keys {
                     );
                     self.put(context, key, value, *is_held);
                 }
-                (Operation::Delete(range), Outcome::Deleted(_)) => {
-                    self.delete(context.index, |keys, key| keys.covers(range, key))
+                (Operation::Delete(range), Outcome::Deleted(count)) => {
+                    let before = self.current.len();
+                    self.delete(context.index, |keys, key| keys.covers(range, key));
+                    assert_eq!(count, to_u64(before - self.current.len()), "wrong number of deleted keys");
                 }
                 (Operation::Scan(Scan { at: Some(at), .. }), Outcome::Scanned(_))
                     if context.feature_level < EXACT_SCANS && *at < self.last_end => {}
@@ -181,7 +186,10 @@ impl Keys {
             self.check_watch(&scan.range, after, machine, marks);
         }
         match kv::decode_answer(&machine.query(&Query::Scan(scan.clone()).encode())).expect("a page") {
-            Ok(page) => self.check_page(&scan, &page),
+            Ok(page) => {
+                self.check_page(&scan, &page);
+                assert!(page.next.is_none() || !page.entries.is_empty(), "{scan:?} makes no progress");
+            }
             Err(refusal) => {
                 assert!(scan.at.is_some() && matches!(refusal, Refusal::Compacted(_)), "{refusal}")
             }
@@ -229,6 +237,7 @@ impl Keys {
             .into_iter()
             .map(|it| Write { at: it.at, key: it.key, value: it.after.map(|entry| entry.value) })
             .collect();
+        assert_eq!(found.is_empty(), expected.is_empty(), "whether {watch:?} returns no change");
         assert!(
             expected.into_iter().filter(|it| it.at <= until).eq(&found),
             "{watch:?} misses or invents a change"
@@ -237,6 +246,7 @@ impl Keys {
     }
 
     fn check_page(&self, scan: &Scan, page: &Page) {
+        assert!(page.entries.len() <= scan.limit.max(1), "a page exceeds the limit of {scan:?}");
         let is_in_page =
             |key: &&Bytes| self.covers(&scan.range, key) && page.next.as_ref().is_none_or(|next| *key < next);
         let entry = |key: &Bytes| {

@@ -19,6 +19,8 @@ pub(super) struct Session {
     pub(super) expires: ClusterTime,
     /// The lowest number above all that were used.
     pub(super) next: u64,
+    /// The number below which a client has released the answers.
+    pub(super) oldest: u64,
     /// Whether an operator or the client has ended the session.
     pub(super) is_ended: bool,
     /// Whether the table was full at a feature level that evicts sessions.
@@ -39,9 +41,12 @@ pub(super) struct Use {
 impl Session {
     pub(super) fn check(&mut self, now: ClusterTime, used: &Use, applied: &Applied, marks: &mut Counts) {
         let number = used.ticket.number;
+        self.oldest = self.oldest.max(used.ticket.oldest);
         let is_live = !self.is_ended && now < self.expires;
         let Applied::Answered { answer, is_new, .. } = applied else {
-            let is_valid = is_live && used.stamp == self.owner && number >= self.next;
+            // A session retains at least its last answer, until a client releases it.
+            let lowest = self.oldest.max(self.next.saturating_sub(1));
+            let is_valid = is_live && used.stamp == self.owner && number >= lowest;
             assert!(!is_valid || self.may_be_evicted, "{used:?} was refused");
             // A retry whose answer is forgotten still renews the session.
             if is_live && used.stamp == self.owner {

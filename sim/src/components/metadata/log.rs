@@ -26,6 +26,11 @@ impl Log {
             assert_eq!(self.metadata.check(), Ok(()), "{command:?}");
             self.check_partitions(&before, command, &deltas);
         }
+        if let Command::AlterPartitions(all) = command {
+            let mut single = Log { metadata: before, index: self.index };
+            let each = all.iter().map(|it| single.apply(&Command::AlterPartition(it.clone())).0).collect();
+            assert_eq!(result, Ok(Outcome::Each(each)), "{command:?} differs from its single changes");
+        }
         (result, deltas)
     }
 

@@ -80,6 +80,12 @@ pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize
     // If some constraints are unsatisfied, a second plan can in rare cases place one more replica.
     if planned.certificate.unsatisfied.is_empty() {
         assert_eq!(again.changes, [], "a plan for what is planned changes something");
+        let stays = |id: &NodeId| nodes.iter().any(|it| it.id == *id && it.standing != PlanNodeState::Leaves);
+        for placement in &placements {
+            let is_placed = placement.replicas.len() == usize::from(placement.factor)
+                && placement.replicas.iter().all(stays);
+            assert!(is_placed, "a plan that satisfies all constraints leaves {placement:?}");
+        }
     }
     planned.changes.len()
 }

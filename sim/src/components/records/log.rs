@@ -21,8 +21,8 @@ pub(super) struct Log {
     batches: VecDeque<(Batch, Instant)>,
     /// Next sequence number of each producer that has written since the log last lost records.
     pub(super) sequences: BTreeMap<ProducerId, u64>,
-    /// Lowest timestamp that the log has ever had.
-    oldest: Option<WallSeconds>,
+    /// The lowest timestamp that was ever appended at each offset. A batch may inherit that of a later one.
+    timestamps: BTreeMap<Offset, WallSeconds>,
 }
 
 impl Log {
@@ -54,7 +54,8 @@ impl Log {
         assert!(records::is_sound(&batch.records), "{batch:?} is damaged");
         self.end = batch.end();
         self.batches.push_back((batch.clone(), now));
-        self.oldest = Some(self.oldest.map_or(batch.time, |oldest| oldest.min(batch.time)));
+        let lowest = self.timestamps.entry(batch.first).or_insert(batch.time);
+        *lowest = batch.time.min(*lowest);
         if let Some(stamp) = batch.stamp {
             self.sequences.insert(stamp.producer, stamp.sequence + u64::from(batch.count));
         }
@@ -76,9 +77,10 @@ impl Log {
     /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_max`.
     pub(super) fn assert_expired(&self, start: Offset, now: Instant, wall_max: WallSeconds) {
         let retention = Duration::from_secs(RETENTION_SECONDS.into());
-        let looks_old = self.oldest.is_some_and(|oldest| oldest.plus(retention) < wall_max);
-        let kept = if looks_old { RETRIES_WITHIN } else { retention };
         for (batch, appended) in self.batches.iter().take_while(|(batch, _)| batch.first < start) {
+            let looks_old =
+                self.timestamps.range(batch.first..).any(|(_, time)| time.plus(retention) < wall_max);
+            let kept = if looks_old { RETRIES_WITHIN } else { retention };
             assert!(*appended + kept <= now, "{batch:?} has expired early");
         }
     }

@@ -27,6 +27,8 @@ impl World {
                     if let What::Trim(start) = change.what
                         && self.replica().leads().is_some()
                     {
+                        let retention = self.replica().view().retention;
+                        assert!(retention.seconds.is_some(), "records expire despite unlimited retention");
                         self.log.assert_expired(start, self.now, self.wall_max);
                     }
                     self.log.apply(self.now, &change.what);
