@@ -76,7 +76,7 @@ impl Fleet {
 
     /// Draws a host. It is often the same one, so that several steps concern it.
     pub(super) fn draw_host(&mut self) -> u64 {
-        if self.draws.chance(2, 5) { self.favorite } else { self.draws.between(1, HOSTS) }
+        if self.draws.chance(2, 5) { self.favorite } else { self.draws.between(1, HOSTS + 1) }
     }
 
     /// Draws the ID of an installed node, or sometimes any low one.

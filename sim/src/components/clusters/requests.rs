@@ -37,7 +37,7 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
     let command = match fleet.draws.below(12) {
         0..=3 => {
             return Request::ChangeMembers(
-                (0..fleet.draws.between(1, 2)).map(|_| draw_step(fleet)).collect(),
+                (0..fleet.draws.between(1, 3)).map(|_| draw_step(fleet)).collect(),
             );
         }
         4 | 5 => {

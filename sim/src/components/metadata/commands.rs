@@ -184,7 +184,7 @@ pub(super) fn distort(draws: &mut Stream, metadata: &Metadata, command: &mut Com
         }
         Command::SetShare { rack, .. } => *rack = Some(format!("rack{}", draws.below(3))),
         Command::CreateTopic { spec, assignments } => {
-            let letters = if draws.chance(1, 4) { draws.between(249, 250) } else { draws.below(4) };
+            let letters = if draws.chance(1, 4) { draws.between(249, 251) } else { draws.below(4) };
             spec.name = [".", "-", "a", "/", "é"][small::<usize>(draws, 5)]
                 .repeat(letters.try_into().expect("a few"));
             spec.replicas = 1;

@@ -82,7 +82,7 @@ impl World {
         for _ in 0..FAULTY_TICKS {
             self.tick();
             self.inject_fault();
-            for _ in 0..self.draws.between(0, commands_max) {
+            for _ in 0..self.draws.between(0, commands_max + 1) {
                 self.operate();
             }
             self.deliver_unreliably();
@@ -131,7 +131,7 @@ impl World {
     fn restart(&mut self, node: NodeId) {
         let record = self.log.metadata.node(node);
         let token = record.map_or(Token::new(1), |record| record.token);
-        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.draws.between(1, 2));
+        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.draws.between(1, 3));
         let process = Registration {
             is_durable: self.draws.chance(3, 4),
             features: FEATURE_LEVEL,

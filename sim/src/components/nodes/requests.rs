@@ -224,7 +224,7 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 
 /// Fences or deregisters a node, which may be running.
 fn evict(world: &mut World, asked: u64) -> (Request, Expected) {
-    let node = id(world.draws.between(1, NODES));
+    let node = id(world.draws.between(1, NODES + 1));
     let record = world.processes[&asked].machine.metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [

@@ -82,7 +82,7 @@ impl Run<'_> {
                 196..199 => Action::Pause,
                 _ => Action::Flood,
             };
-            let any = self.world.draws.between(1, NODES);
+            let any = self.world.draws.between(1, NODES + 1);
             let node = self.leader().filter(|_| self.world.draws.chance(1, 3)).unwrap_or(any);
             if self.world.checker.narrates {
                 println!("{} {action:?} at node {node}, outage {:?}", self.world.now, self.outage);
