@@ -24,11 +24,15 @@ pub(crate) enum When {
     At(LogIndex),
     /// Any from this index until the call returns. For a linearizable call, it is the commit index when the call began.
     Since(LogIndex),
+    /// Any so far in the branch of the log that has this index, for a stale result that shows its branch.
+    InBranchOf(LogIndex),
     /// None, not even a later one, because the call has failed for certain.
     Never,
 }
 
 impl When {
     /// Any state so far, for a result that may be stale.
+    ///
+    /// After a recovery, such a claim cannot be refuted: a lost node may answer from a state that the model lacks.
     pub(crate) const EARLIER: When = When::Since(LogIndex::new(0));
 }

@@ -39,6 +39,8 @@ use crate::cluster::scenario::conditions::Program;
 #[derive(Clone)]
 pub(super) struct Model {
     program: Program,
+    /// Index after which the branch begins. No earlier branch has reached it.
+    base: LogIndex,
     /// Last index that was read.
     read: LogIndex,
     time: Duration,
@@ -63,6 +65,7 @@ impl Model {
         let tokens = Some(Arc::default());
         Model {
             program,
+            base,
             read: base,
             time: Duration::ZERO,
             tokens,
@@ -132,6 +135,7 @@ impl Model {
     }
 
     fn judge_claim(&self, Claim { when, what, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
+        let since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last), last);
         let (from, until) = match *when {
             When::At(index) if index > last => {
                 return Some(broken(
@@ -140,7 +144,10 @@ impl Model {
                 ));
             }
             When::At(index) => (index, index),
-            When::Since(from) => (from.max(BIRTH.index.next()).min(last), last),
+            When::Since(from) => since(from),
+            // The first entry of a branch is empty, so its state also stands for the one at the base.
+            When::InBranchOf(index) if index > self.base => since(self.base.next()),
+            When::InBranchOf(_) => since(BIRTH.index),
             When::Never => {
                 let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
                 else {
@@ -170,7 +177,12 @@ mod tests {
 
     /// Judges the claim that a state has index 3, in a log with the entries 2 to 5 and 7.
     fn is_accepted(when: When, last: u64) -> Option<bool> {
-        let mut model = Model::new(Program::Map, BIRTH.index);
+        is_accepted_after(BIRTH.index, when, last)
+    }
+
+    /// Does the same in a branch that has only the entries after `base`.
+    fn is_accepted_after(base: LogIndex, when: When, last: u64) -> Option<bool> {
+        let mut model = Model::new(Program::Map, base);
         let cluster = Some(&ClusterState::default());
         let replayed =
             Replayed { cluster, ordered: None, members: &Membership::default(), coordination: None };
@@ -188,6 +200,15 @@ mod tests {
         assert_eq!(is_accepted(When::Since(LogIndex::new(4)), 5), Some(false));
         assert_eq!(is_accepted(When::Since(LogIndex::new(2)), 2), Some(false));
         assert_eq!(is_accepted(When::At(LogIndex::new(4)), 5), Some(false));
+    }
+
+    #[test]
+    fn stale_result_after_a_recovery_is_refuted_only_if_it_shows_the_new_branch() {
+        let base = LogIndex::new(3);
+        assert_eq!(is_accepted_after(base, When::InBranchOf(LogIndex::new(5)), 5), Some(false));
+        assert_eq!(is_accepted_after(base, When::InBranchOf(LogIndex::new(2)), 5), None);
+        assert_eq!(is_accepted_after(base, When::EARLIER, 5), None);
+        assert_eq!(is_accepted(When::InBranchOf(LogIndex::new(5)), 5), Some(true));
     }
 
     #[test]

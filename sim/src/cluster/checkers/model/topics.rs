@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{NodeId, TopicId};
-use rivven_cluster::partition::metadata::{self, Command, Metadata, NodeState, Outcome, TopicSpec};
+use rivven_cluster::partition::metadata::{self, Command, Metadata, NodeState, Outcome, Refusal, TopicSpec};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::session::Ordered;
 
@@ -45,6 +45,13 @@ impl Topics {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
     pub(super) fn follow(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let Ordered { at, command, answer, .. } = ordered;
+        if let Err(refusal) = answer
+            && !self.justifies(command, refusal, metadata)
+        {
+            let what =
+                format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", at.index);
+            return broken(Rule::Model, what);
+        }
         let expected = match command {
             Command::CreateTopic { spec, assignments } => {
                 self.create(TopicId::new(at.index.value()), spec, assignments, metadata)
@@ -76,6 +83,39 @@ impl Topics {
                 at.index
             ),
         )
+    }
+
+    /// Checks that the reason of a refusal is true. If several are, the manual does not say which one is returned.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
+    fn justifies(&self, command: &Command, refusal: &Refusal, metadata: &Metadata) -> bool {
+        match command {
+            Command::CreateTopic { spec, assignments } => match refusal {
+                Refusal::TopicName(name) => *name == spec.name && !is_valid_name(name),
+                Refusal::TopicExists(id) => self.named(&spec.name).is_some_and(|(own, _)| own == *id),
+                Refusal::MinInSync { .. } => is_wrong_minimum(refusal, spec.min_in_sync, spec),
+                _ => is_wrong_placement(refusal, spec, assignments, metadata),
+            },
+            Command::DeleteTopic { topic } => *refusal == Refusal::TopicUnknown(*topic),
+            Command::AddPartitions { topic, from, assignments } => match (self.get(*topic), refusal) {
+                (None, _) => *refusal == Refusal::TopicUnknown(*topic),
+                (Some(topic), Refusal::PartitionCountStale { current }) => {
+                    to_usize(*current) == topic.partitions && current != from
+                }
+                (Some(topic), _) => is_wrong_placement(refusal, &topic.spec, assignments, metadata),
+            },
+            Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
+                match (self.get(*topic), refusal) {
+                    (None, _) => *refusal == Refusal::TopicUnknown(*topic),
+                    (Some(topic), Refusal::TopicVersionStale { current }) => {
+                        *current == topic.version && current != version
+                    }
+                    (Some(topic), _) => {
+                        min_in_sync.is_some_and(|it| is_wrong_minimum(refusal, it, &topic.spec))
+                    }
+                }
+            }
+            _ => true,
+        }
     }
 
     fn create(
@@ -117,10 +157,13 @@ impl Topic {
 }
 
 fn is_valid(spec: &TopicSpec) -> bool {
-    (1..=spec.replicas).contains(&spec.min_in_sync)
-        && spec.name.len() < 250
-        && !["", ".", ".."].contains(&spec.name.as_str())
-        && spec.name.chars().all(|it| matches!(it, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
+    (1..=spec.replicas).contains(&spec.min_in_sync) && is_valid_name(&spec.name)
+}
+
+fn is_valid_name(name: &str) -> bool {
+    name.len() < 250
+        && !["", ".", ".."].contains(&name)
+        && name.chars().all(|it| matches!(it, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
@@ -130,4 +173,52 @@ fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata)
             && BTreeSet::from_iter(nodes.iter().filter(is_active)).len() == nodes.len()
     };
     !assignments.is_empty() && assignments.iter().all(fits)
+}
+
+fn is_wrong_minimum(refusal: &Refusal, min_in_sync: u16, spec: &TopicSpec) -> bool {
+    *refusal == Refusal::MinInSync { min_in_sync, replicas: spec.replicas }
+        && !(1..=spec.replicas).contains(&min_in_sync)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other refusal is about assignments")]
+fn is_wrong_placement(
+    refusal: &Refusal,
+    spec: &TopicSpec,
+    assignments: &[Vec<NodeId>],
+    metadata: &Metadata,
+) -> bool {
+    let is_listed = |node: &NodeId| assignments.iter().any(|nodes| nodes.contains(node));
+    match refusal {
+        Refusal::NoPartitions => assignments.is_empty(),
+        Refusal::Assignment { number, replicas } => {
+            let is_wrong = |nodes: &Vec<NodeId>| {
+                nodes.len() != usize::from(spec.replicas) || BTreeSet::from_iter(nodes).len() != nodes.len()
+            };
+            *replicas == spec.replicas && assignments.get(to_usize(*number)).is_some_and(is_wrong)
+        }
+        Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
+        Refusal::NodeIsNotActive(node) => {
+            is_listed(node) && metadata.node(*node).is_some_and(|it| it.state != NodeState::Active)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::checkers::metadata::tests::{metadata, place};
+
+    #[test]
+    fn refusal_needs_a_true_reason() {
+        let (_, metadata) = metadata();
+        let (topics, topic) = (Topics::of(&metadata), place(&metadata).topic);
+        let current = u32::try_from(metadata.partitions()).unwrap();
+        let command = Command::AddPartitions { topic, from: 0, assignments: Vec::new() };
+        let is_true = |refusal| topics.justifies(&command, &refusal, &metadata);
+        assert!(is_true(Refusal::NoPartitions));
+        assert!(is_true(Refusal::PartitionCountStale { current }));
+        assert!(!is_true(Refusal::PartitionCountStale { current: current + 1 }));
+        assert!(!is_true(Refusal::TopicUnknown(topic)));
+    }
 }

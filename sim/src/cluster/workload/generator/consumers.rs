@@ -1,19 +1,20 @@
 //! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition judge their results.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use rivven_cluster::client::{ConsumeFailure, Discontinuity, RecordPosition, StartAt};
 use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::partition::metadata::Delta;
 use rivven_cluster::partition::replicas::exchange::FENCING;
 use rivven_cluster::time::WallSeconds;
 use rivven_cluster::{Consumer, PartitionManager};
 use tokio::time::Instant;
 
 use super::caller::{Caller, Made};
-use crate::cluster::checkers::{ClientResponse, Needs, Rule};
+use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::records::{choose, report_records};
 use crate::cluster::workload::stage::{Actor, WorkloadEvent};
@@ -33,6 +34,8 @@ struct CheckedConsumer {
     seen: Option<(Instant, Offset)>,
     /// The first record of a recent read, by its partition, offset and timestamp.
     sample: Option<(PartitionId, Offset, WallSeconds)>,
+    /// Offsets at which the batches that it has read begin or end.
+    boundaries: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl Consumers {
@@ -49,6 +52,7 @@ impl Consumers {
             sought_in: None,
             seen: None,
             sample: None,
+            boundaries: BTreeSet::new(),
         });
         match (actor.below(20), Consumer::position(&reading.consumer).cloned()) {
             (0, Some(position)) => reading.consumer = Consumer::resume(manager, &topic, position),
@@ -88,6 +92,9 @@ impl CheckedConsumer {
         let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
         let from = self.due.replace(batches.last()?.end()).unwrap_or(batches[0].first);
         actor.require(self.consumer.is_checked(), &batches);
+        for batch in &batches {
+            self.boundaries.extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
+        }
         actor.report(WorkloadEvent::Told(ClientResponse::Read {
             partition: position.partition(),
             from,
@@ -127,8 +134,19 @@ impl CheckedConsumer {
                 partition: position.partition(),
                 start,
             }));
+            self.claim_deleted(actor, position.partition(), before, start);
             actor.reach(Mark::RecordsDeleted);
         }
+    }
+
+    /// Claims that a deletion has left no whole batch before its offset. After an unclean election, the batches may be others.
+    fn claim_deleted(&self, actor: &Actor, partition: PartitionId, before: Offset, start: Offset) {
+        let mut known = self.boundaries.range((partition, Offset::default())..=(partition, before));
+        let Some(&(_, boundary)) = known.next_back() else { return };
+        actor.claim(When::EARLIER, (partition, start, boundary), move |_, state| {
+            let loss = Delta::MayHaveLost(partition);
+            Some(boundary <= start || state.ordered.as_ref().is_some_and(|it| it.deltas.contains(&loss)))
+        });
     }
 
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
@@ -161,8 +179,12 @@ impl CheckedConsumer {
             wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
             old < batch.end()
         });
-        let found = actor.call_with(self.needs.clone(), found).await;
-        if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
+        let Ok(found) = actor.call_with(self.needs.clone(), found).await else { return };
+        if let Some(partition) = self.consumer.partition().filter(|_| old < found) {
+            // Only the start of the log takes a search beyond its record.
+            actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start: found }));
+        }
+        if let Some(wanted) = wanted.filter(|wanted| found < *wanted) {
             let what = format!("a search for the batch at {wanted} has found offset {found}");
             actor.report(WorkloadEvent::Violated(Rule::Records, what));
         }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_cluster::access::{Access, Grant, Principal, Resource, Revocation};
+use rivven_cluster::access::{Access, Grant, PolicyError, Principal, Resource, Revocation};
 use rivven_cluster::client::{ClientSession, NewTopic, ProducerSettings, StartAt};
 use rivven_cluster::id::{LogIndex, NodeId, Offset, PeerName};
 use rivven_cluster::node::{Limits, Reply, Request};
 use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata, Recovery, TopicSpec};
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::quic::AccessError;
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
@@ -153,14 +154,27 @@ async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
 async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
     let operator = Principal::from(node::Caller::Operator);
     let long = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
-    let (what, result) = match actor.below(4) {
-        0 => ("restricting the operator", client.restrict(operator, Vec::new()).await),
-        1 => ("revoking the operator", client.revoke(Revocation::Name(operator)).await),
-        2 => {
-            ("revoking a node", client.revoke(Revocation::Name(node::Caller::Node(node_id(1)).into())).await)
+    let (what, reason, result) = match actor.below(4) {
+        0 => {
+            ("restricting the operator", PolicyError::NotAClient, client.restrict(operator, Vec::new()).await)
         }
-        _ => ("a grant for a long prefix", client.restrict("absent.client".parse().ok()?, vec![long]).await),
+        1 => {
+            ("revoking the operator", PolicyError::OwnAccess, client.revoke(Revocation::Name(operator)).await)
+        }
+        2 => (
+            "revoking a node",
+            PolicyError::Member(node_id(1)),
+            client.revoke(Revocation::Name(node::Caller::Node(node_id(1)).into())).await,
+        ),
+        _ => (
+            "a grant for a long prefix",
+            PolicyError::TooLarge,
+            client.restrict("absent.client".parse().ok()?, vec![long]).await,
+        ),
     };
+    if let Err(AccessError::Refused(error)) = &result {
+        actor.require([reason, PolicyError::FeatureLevel].contains(error), (what, error));
+    }
     Some((what.to_owned(), result.is_ok()))
 }
 

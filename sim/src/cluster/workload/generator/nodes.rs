@@ -23,7 +23,10 @@ pub(super) async fn call(caller: &Caller) -> Made {
     // A learner may not have started yet, and on trial each call must succeed.
     let is_asked = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
     let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_asked))?.clone();
-    actor.claim(When::EARLIER, members, |members, state| Some(are_members(members, state)));
+    let matched = members.members.iter().filter_map(|member| member.matched).max();
+    actor.claim(matched.map_or(When::EARLIER, When::InBranchOf), members, |members, state| {
+        Some(are_members(members, state))
+    });
     if actor.fails_one_in(12) {
         let to = actor.one_in(2).then_some(node);
         let leader = actor.call(client.transfer_leadership(to)).await.ok()?;
@@ -76,7 +79,7 @@ async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
             let taken =
                 timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
             let index = caller.privileged(taken.ok()?)?;
-            actor.claim(When::EARLIER, index, |index, state| Some(*index <= state.entry.at.index));
+            actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
         }
         5 => {
             // No simulated node writes files of flight recordings.

@@ -36,7 +36,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
             configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
         }
-        Command::AddPartitions { topic, from, .. } => extend(actor, manager, topic, from).await?,
+        Command::AddPartitions { topic, from, .. } => extend(caller, manager, topic, from).await?,
         Command::DeleteTopic { topic } => {
             let deleted = served(actor, manager.delete_topic(&name_of(manager, topic)?)).await?;
             actor.claim(meanwhile, deleted, move |deleted, state| {
@@ -74,8 +74,14 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
 async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> Made {
     let committed = actor.moment().committed;
     let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
-    if ordered.answer.is_err() {
-        // The leader refuses some commands without an entry. The model checks the others when they are committed.
+    if let Err(refusal) = ordered.answer.clone() {
+        actor.claim(When::Since(ordered.at.index), refusal, move |refusal, state| {
+            let logged = state.ordered.as_ref().filter(|it| it.command == command);
+            Some(
+                logged.is_some_and(|it| it.answer.as_ref() == Err(refusal))
+                    || is_refused_without_entry(&command, refusal, state),
+            )
+        });
         return None;
     }
     actor.require(committed < ordered.at.index, &ordered);
@@ -83,6 +89,25 @@ async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> Mad
         Some(state.ordered.as_ref().is_some_and(|it| it.command == command && it.answer == *answer))
     });
     Some(())
+}
+
+/// Checks that a leader with this state may refuse a command before it appends it.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the leader appends the others")]
+fn is_refused_without_entry(command: &Command, refusal: &Refusal, state: &State) -> bool {
+    match command {
+        Command::DeleteTopic { topic }
+        | Command::AddPartitions { topic, .. }
+        | Command::ConfigureTopic { topic, .. } => {
+            *refusal == Refusal::TopicUnknown(*topic) && state.topics.get(*topic).is_none()
+        }
+        Command::StartReassignment { partition, epoch, .. }
+        | Command::CancelReassignment { partition, epoch } => match state.metadata.partition(*partition) {
+            None => *refusal == Refusal::PartitionUnknown(*partition),
+            Some(it) if it.epoch != *epoch => *refusal == Refusal::PartitionEpochStale { current: it.epoch },
+            Some(it) => *refusal == Refusal::NoneInSync && it.reassignment.is_some(),
+        },
+        _ => false,
+    }
 }
 
 async fn create_topic(
@@ -166,12 +191,29 @@ async fn configure(
     Some(())
 }
 
-async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId, from: u32) -> Made {
+async fn extend(
+    Caller { actor, seen, .. }: &Caller,
+    manager: &PartitionManager,
+    id: TopicId,
+    from: u32,
+) -> Made {
     let (name, count, meanwhile) = (name_of(manager, id)?, actor.pick([1, 1, 1, 2])?, actor.meanwhile());
     let expected = match served(actor, manager.add_partitions(&name, count)).await? {
         Ok(()) => from + count,
         Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => current,
-        Err(_) => return None,
+        Err(error) => {
+            // The manager plans with its own copy.
+            actor.claim(When::Since(*seen), error, move |error, state| {
+                Some(match (error, state.topics.named(&name)) {
+                    (PartitionError::Refused(Refusal::TopicUnknown(id)), _) => {
+                        state.topics.get(*id).is_none()
+                    }
+                    (_, Some((_, topic))) => lacks_nodes(error, topic.spec.replicas, state),
+                    (_, None) => matches!(error, PartitionError::TopicUnknown(_)),
+                })
+            });
+            return None;
+        }
     };
     actor.claim(meanwhile, expected, move |expected, state| {
         Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.partitions == to_usize(*expected)))

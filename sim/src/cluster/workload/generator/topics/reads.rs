@@ -40,7 +40,8 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
                 6 => actor.call(PartitionManager::explain(manager, node)).await.ok()?,
                 _ => actor.call(Client::explain(client, node)).await.ok()?,
             };
-            actor.claim(When::EARLIER, explanation, move |found, state| {
+            let when = explanation.record.as_ref().map_or(When::EARLIER, |it| When::Since(it.changed));
+            actor.claim(when, explanation, move |found, state| {
                 let replicas = state.metadata.partitions_of(node).count();
                 Some(found.record.as_ref() == state.metadata.node(node) && found.replicas == replicas)
             });
