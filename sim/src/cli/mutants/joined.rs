@@ -52,7 +52,7 @@ pub fn join(text: &str, changes: &[Change<'_>]) -> Result<(String, Vec<usize>), 
         joined += "{ static MUTANT: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| ";
         joined += &format!("std::env::var({VARIABLE:?}).map_or(0, |number| number.parse().unwrap_or(0)));\n");
         joined += "match *MUTANT {\n";
-        for Change { number, range, replace } in changes {
+        for Change { number, range, replace, .. } in changes {
             let (before, after) = (&text[body.start..range.start], &text[range.end..body.end]);
             joined += &format!("{number} => {before}{replace}{after},\n");
         }
