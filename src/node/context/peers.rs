@@ -101,7 +101,10 @@ impl Context {
                 self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
             let is_elsewhere = self.listed(found).is_none_or(|listing| listing.address != *address);
             let is_wrong = (is_elsewhere || self.was_removed(found)) && !is_replacing;
-            (is_wrong && self.links.reached_at(member).is_none()).then(|| address.clone())
+            // A temporary peer may be a node of another cluster with the member's ID.
+            let temporary = self.links.temporary_address(member);
+            let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);
+            (is_wrong && !is_reached).then(|| address.clone())
         });
         misdirected.collect()
     }

@@ -15,7 +15,7 @@
 //! directory.
 //!
 //! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
-//! is not reached otherwise, the link is therefore closed and dialled again every few seconds.
+//! is reached at most as a temporary peer, the link is therefore closed and dialled again every few seconds.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

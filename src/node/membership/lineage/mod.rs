@@ -20,6 +20,7 @@
 //!
 //! The node knows only the ID of a sender. While a member and a foreign node share one, it accepts the messages of both, and
 //! the transport has to tell them apart: see [`Transport::set_lineage`](crate::driver::Transport::set_lineage).
+//! It dials such a foreign node only if their founders differ, and only while it does not reach the member.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,11 +125,18 @@ impl Lineages {
         if self.foreign.len() < NODES_MAX || self.foreign.contains_key(&from) {
             self.foreign.insert(from, (greeting.lineage, cx.now + MEMORY));
         }
-        if !is_member(cx, from) {
+        // Clusters with different founders compare their ages, which needs a link in each direction.
+        let has_other_founders = greeting.founders.as_ref() != cx.formation.standing().cluster();
+        if !is_member(cx, from) || (has_other_founders && !has_other_route(cx, from, &greeting.address)) {
             cx.add_temporary_peer(from, &greeting.address);
         } else if cx.links.drop_temporary_peer(from, &greeting.address) {
             // The transport would send it messages for the member.
             cx.update_links();
+            if has_other_founders {
+                // The ID counts as foreign until the member names its founders again.
+                let question = PeerMessage::Formation(cx.formation.greeting());
+                cx.send_to(from, question);
+            }
         }
     }
 
@@ -215,6 +223,12 @@ fn is_claim(cx: &Context, greeting: &Greeting) -> bool {
     greeting.knows_recipient
         && greeting.origin == Origin::Bootstrap
         && greeting.founders.as_ref() == cx.formation.standing().cluster()
+}
+
+/// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`.
+fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
+    let mut routes = cx.links.reaching(node).chain(cx.links.temporary_address(node));
+    node == cx.config.id || routes.any(|name| name != address)
 }
 
 fn is_member(cx: &Context, node: NodeId) -> bool {

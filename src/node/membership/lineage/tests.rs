@@ -4,6 +4,7 @@ use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, ClusterId};
 use crate::base::time::WallSeconds;
+use crate::formation::VoterSet;
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{Halt, Input, Reply, Request, StartError, compat};
 use crate::raft::Step;
@@ -156,4 +157,33 @@ fn later_generation_is_believed_only_with_proof() {
         cluster.settle();
         assert_eq!(superseded(&cluster).contains(&1), stops, "{case:?}");
     }
+}
+
+#[test]
+fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_is_unreached() {
+    let is_dialled = |cluster: &mut Cluster<KeyValue>, from: u64, founders: &[u64]| {
+        let generation = cluster.nodes[&1].lineage().unwrap().generation();
+        let greeting = Greeting {
+            lineage: Lineage::new(ClusterId::new(1), generation),
+            origin: Origin::Bootstrap,
+            founders: VoterSet::new(founders.iter().copied().map(id).collect()),
+            address: name(9),
+            dialed: name(1),
+            is_answer: false,
+            knows_recipient: false,
+        };
+        let message = PeerMessage::Greeting(Box::new(greeting));
+        let message = compat::message::encode(message, id(from), BootId::default());
+        cluster.input(1, Input::Message { from: id(from), message });
+        cluster.nodes[&1].cx.links.status().iter().any(|peer| peer.name == name(9))
+    };
+    let mut cluster = three();
+    cluster.stop(3);
+    assert!(!is_dialled(&mut cluster, 1, &[8]), "it has the ID of this node");
+    assert!(!is_dialled(&mut cluster, 2, &[8]), "the member is connected");
+    assert!(!is_dialled(&mut cluster, 3, &[1, 2, 3]), "it has the same founders");
+    assert!(is_dialled(&mut cluster, 3, &[8]));
+    start(&mut cluster, 3);
+    cluster.settle();
+    assert!(!is_dialled(&mut cluster, 3, &[8]), "the member has returned");
 }
