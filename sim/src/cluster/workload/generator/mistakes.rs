@@ -15,7 +15,7 @@ use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
 use super::caller::{Caller, Made};
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::records::choose;
 use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
@@ -161,11 +161,15 @@ async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
         1 => {
             ("revoking the operator", PolicyError::OwnAccess, client.revoke(Revocation::Name(operator)).await)
         }
-        2 => (
-            "revoking a node",
-            PolicyError::Member(node_id(1)),
-            client.revoke(Revocation::Name(node::Caller::Node(node_id(1)).into())).await,
-        ),
+        2 => {
+            let node = node_id(1);
+            let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
+            if result.is_ok() {
+                actor.claim(When::EARLIER, node, |node, state| Some(!state.members.contains(*node)));
+                return None;
+            }
+            ("revoking a node", PolicyError::Member(node), result)
+        }
         _ => (
             "a grant for a long prefix",
             PolicyError::TooLarge,
