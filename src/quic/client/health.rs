@@ -260,4 +260,30 @@ mod tests {
         assert!(reach(&[a, b, c, d], &ready).eq([3, 2, 2]));
         assert!(reach(&[b, c], &ready).eq([1, 1]));
     }
+
+    #[test]
+    fn suspended_member_or_degraded_partition_is_unhealthy() {
+        let node = NodeId::new(1).unwrap();
+        let (members, pending_joins, leaderless, under_replicated, suspended) = Default::default();
+        let well = ClusterHealth {
+            leader: Some(node),
+            members,
+            pending_joins,
+            leaderless,
+            under_replicated,
+            suspended,
+        };
+        assert!(well.is_healthy());
+        assert!(!ClusterHealth { suspended: vec![node], ..well.clone() }.is_healthy());
+        assert!(!ClusterHealth { under_replicated: 1, ..well }.is_healthy());
+    }
+
+    #[test]
+    fn no_node_may_stop_during_joint_consensus() {
+        let (leader, members, suspended, removed) = Default::default();
+        let joint = Members { leader, is_joint: true, members, suspended, removed };
+        let obstacle =
+            stop_obstacle(NodeId::new(1).unwrap(), &Ready::new(), &joint, Some(&Metadata::default()));
+        assert_eq!(obstacle, Some(StopObstacle::MembershipChanges));
+    }
 }

@@ -270,3 +270,68 @@ pub(super) enum CopyError {
     #[error(transparent)]
     Client(#[from] ClientError),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::TopicId;
+    use crate::quic::client::tests::script::{Cluster, Told, address, batch, consumed, damaged, id, offsets};
+
+    const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
+
+    /// Runs one step against a leader without followers.
+    async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<What>, CopyError> {
+        let client = Cluster::default().answers(answers.to_vec()).client();
+        let (epoch, leader) = (LeaderEpoch::new(epoch), address(id(1)));
+        copy.step(&Replicas { client, partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 })
+            .await
+    }
+
+    /// Returns a copy that has begun in epoch 3, and no longer waits for a repair.
+    async fn begun(start: u64, end: u64) -> LogCopy {
+        let mut copy = LogCopy::new(PARTITION);
+        step(&mut copy, 3, &[offsets(start, end)]).await.unwrap();
+        copy.failing_since = Some(Instant::now());
+        tokio::time::advance(REPAIR_WAIT).await;
+        copy
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_starts_over_if_the_new_leader_lacks_its_last_batch() {
+        let other = Batch { epoch: LeaderEpoch::new(4), ..batch(0, 4) };
+        for answers in [vec![offsets(0, 2)], vec![offsets(0, 9), consumed(&[other])]] {
+            let mut copy = begun(0, 9).await;
+            step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap();
+            assert_eq!(step(&mut copy, 4, &answers).await.unwrap(), [What::Restart(Offset::new(0))]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_batch_may_begin_before_the_requested_offset() {
+        let (mut copy, at) = (begun(2, 9).await, Offset::new);
+        assert!(matches!(
+            step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await,
+            Err(CopyError::OtherRecords)
+        ));
+        let trimmed =
+            [What::Restart(at(0)), What::Append(batch(0, 4)), What::Trim(at(2)), What::Committed(at(4))];
+        assert_eq!(step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap(), trimmed);
+        assert!(matches!(step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await, Err(CopyError::Repaired)));
+        assert_eq!(step(&mut copy, 3, &[offsets(2, 9)]).await.unwrap(), [What::Restart(at(2))]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_damaged_batch_waits_for_a_repair() {
+        let (mut copy, at) = (begun(0, 4).await, Offset::new);
+        let long_ago = copy.failing_since.take();
+        let corrupt = Batch { records: "not a batch".into(), ..batch(0, 2) };
+        assert!(matches!(step(&mut copy, 3, &[consumed(&[corrupt])]).await, Err(CopyError::Damaged)));
+        copy.failing_since = long_ago;
+        step(&mut copy, 3, &[damaged(), damaged(), consumed(&[batch(2, 1)])]).await.unwrap();
+        copy.failing_since = None;
+        step(&mut copy, 3, &[consumed(&[batch(2, 1)])]).await.unwrap();
+        step(&mut copy, 3, &[damaged()]).await.unwrap();
+        assert!(copy.is_complete());
+        assert_eq!(copy.lost, [at(0)..at(2), at(3)..at(4)]);
+    }
+}

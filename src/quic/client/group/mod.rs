@@ -550,3 +550,52 @@ impl From<PartitionError> for GroupFailure {
         GroupFailure::Topic(error.into())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::Operation;
+    use crate::quic::client::tests::script::Cluster;
+
+    /// Returns a member that never gets a session.
+    async fn member() -> GroupConsumer {
+        GroupConsumer::join(Cluster::at_level(6).manager().await, "g", "t", GroupSettings::default())
+            .await
+            .unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn temporary_failure_does_not_hide_a_permanent_one() {
+        let mut member = member().await;
+        member.shared.report(ClientError::NoMap.into());
+        member.shared.report(GroupFailure::Lost);
+        assert_eq!(member.next().await.err(), Some(ClientError::NoMap.into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_needs_room_for_its_own_operations() {
+        let deletions = |count| {
+            vec![Operation::delete("key"); count].into_iter().fold(Transaction::new(), Transaction::then)
+        };
+        for (changes, expected) in [
+            (deletions(OPERATIONS_MAX - 1), GroupFailure::Lost),
+            (deletions(OPERATIONS_MAX), GroupFailure::Unfit),
+            (Transaction::new().otherwise(Operation::delete("key")), GroupFailure::Unfit),
+        ] {
+            assert_eq!(member().await.commit_with(changes).await, Err(expected));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn close_reports_records_that_an_earlier_session_did_not_commit() {
+        assert_eq!(member().await.close().await, Ok(()));
+        for (is_closed, expected) in [(false, GroupFailure::Lost), (true, ClientError::Closed.into())] {
+            let member = member().await;
+            member.shared.state().has_uncommitted = true;
+            if is_closed {
+                member.shared.positions.partitions.client().close();
+            }
+            assert_eq!(member.close().await, Err(expected));
+        }
+    }
+}

@@ -101,3 +101,46 @@ fn tell(
         let _ = caller.result.send(result.clone().map(own));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tokio::sync::oneshot;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::client::Payload;
+    use crate::partition::replica::io::Acks;
+    use crate::partition::replicas::exchange::Question;
+    use crate::partition::replicas::io::{PartitionRequest, Produce};
+    use crate::quic::client::leader_request::NewBatch;
+    use crate::quic::client::tests::script::{Cluster, SECOND, record};
+
+    #[tokio::test(start_paused = true)]
+    async fn expired_record_leaves_its_batch_only_if_that_was_not_sent() {
+        let first = Some(Offset::new(7));
+        for (is_sent, answer, expected) in [
+            (false, None, Err(ProduceFailure::TooLate("the batch was not sent in time".to_owned()))),
+            (true, None, Err(ProduceFailure::Unknown("no answer in time".to_owned()))),
+            (true, Some(Ok(Answer::Produced { first })), Ok(first)),
+        ] {
+            let partitions = Cluster::at_level(6).answers(answer).manager().await;
+            let target = Target { partitions, topic: "t".to_owned(), number: 0 };
+            let client = target.partitions.client();
+            let produce =
+                Produce { acks: Acks::All, timeout: SECOND, count: 1, stamp: None, records: Bytes::new() };
+            let question = Question::Plain(PartitionRequest::Produce(produce));
+            let payload = Payload::of(vec![record()]);
+            let batch = NewBatch { payload, before: None, repeats_for: SECOND, is_refused: false };
+            let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
+            let (result, mut written) = oneshot::channel();
+            let callers = [(Instant::now(), Caller { result, _write: client.begin_write().await.unwrap() })];
+            let mut batch = InFlight::new(request, None, 0, callers.into(), None);
+            if is_sent {
+                sleep(SECOND).await;
+            }
+            assert_eq!(batch.expire(&target), is_sent);
+            assert_eq!(written.try_recv().unwrap().map(|written| written.offset), expected);
+        }
+    }
+}

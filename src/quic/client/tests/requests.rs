@@ -1,0 +1,194 @@
+//! Administration, topics and typed requests.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::script::{Cluster, id};
+use crate::application::kv::{Answer, Transaction};
+use crate::application::state_machine::Context;
+use crate::application::typed::Replicated;
+use crate::application::typed::encoding::{CommandResult, QueryResult};
+use crate::base::codec;
+use crate::base::id::LogIndex;
+use crate::client::{ClientError, PartitionError};
+use crate::node::{MemberStatus, Members, Part, Rejection, Reply};
+use crate::partition::metadata::{Outcome, Recovery, Refusal};
+use crate::partition::retention::Retention;
+use crate::quic::client::access::AccessError;
+use crate::quic::client::partition_manager::{NewTopic, TopicChanges};
+use crate::quic::client::tokens::TokenError;
+use crate::raft::Position;
+
+fn ordered(answer: Result<Outcome, Refusal>) -> Reply {
+    Reply::Ordered { at: Position::default(), answer: Box::new(answer) }
+}
+
+fn done(answer: &impl Serialize) -> Reply {
+    Reply::Done { at: Position::default(), answer: codec::encode(answer).into() }
+}
+
+fn answer(answer: &impl Serialize) -> Reply {
+    Reply::Answer { applied: LogIndex::default(), answer: codec::encode(answer).into() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn raising_the_feature_level_retries_temporary_refusals_until_the_timeout() {
+    let cluster = Cluster::at_level(2);
+    let client = cluster.client();
+    let unreported = ordered(Err(Refusal::NodeLacksFeatures { node: id(2), features: 0, level: 3 }));
+    let stale = ordered(Err(Refusal::FeatureLevel { current: 2 }));
+    for refusal in [Reply::Rejected(Rejection::Unregistered(id(2))), unreported, stale] {
+        cluster.replies([refusal.clone(), ordered(Ok(Outcome::Changed))]);
+        assert_eq!(client.raise_feature_level_to(3).await, Ok(()), "{refusal:?}");
+        cluster.replies([refusal]);
+        assert!(matches!(client.raise_feature_level_to(3).await, Err(ClientError::NotUpgraded(_))));
+        assert_eq!(client.raise_feature_level_to(2).await, Ok(()), "this level is in effect");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn raising_the_feature_level_stays_unknown_until_an_answer_settles_it() {
+    let raise = async |replies: &[Reply]| {
+        Cluster::at_level(2).replies(replies.to_vec()).client().raise_feature_level().await
+    };
+    let forbidden = || Reply::Rejected(Rejection::Forbidden);
+    let unregistered = Reply::Rejected(Rejection::Unregistered(id(2)));
+    assert!(matches!(raise(&[forbidden()]).await, Err(ClientError::NotUpgraded(_))));
+    assert!(matches!(raise(&[Reply::Unknown]).await, Err(ClientError::Unknown(_))));
+    assert!(matches!(raise(&[Reply::Unknown, forbidden()]).await, Err(ClientError::Unknown(_))));
+    assert!(matches!(raise(&[Reply::Unknown, unregistered]).await, Err(ClientError::NotUpgraded(_))));
+    assert_eq!(raise(&[Reply::Unknown, forbidden(), ordered(Ok(Outcome::Same))]).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn view_of_a_follower_is_returned_after_the_timeout_but_proves_no_leader() {
+    let (members, suspended, removed) = Default::default();
+    let view = Members { leader: Some(id(1)), is_joint: false, members, suspended, removed };
+    let client = Cluster::default().replies([Reply::Members(Box::new(view.clone()))]).client();
+    assert_eq!(client.members().await, Ok(view));
+    assert_eq!(client.cluster_health().await.unwrap().leader, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_transfer_fails_if_another_voter_takes_over() {
+    let leader = MemberStatus {
+        node: id(1),
+        part: Part::Voter,
+        address: None,
+        matched: Some(LogIndex::new(1)),
+        silent: None,
+    };
+    let (suspended, removed) = Default::default();
+    let members = Members { leader: Some(id(1)), is_joint: false, members: vec![leader], suspended, removed };
+    let replies = [Reply::Members(Box::new(members)), Reply::HandedOver { leader: Some(id(3)) }];
+    let result = Cluster::default().replies(replies).client().transfer_leadership(Some(id(2))).await;
+    assert_eq!(result, Err(ClientError::Unknown("node 3 leads instead of node 2".to_owned())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_operation_is_unknown_once_a_nested_one_has_written() {
+    let client = Cluster::default().replies([done(&())]).client();
+    let (idle, outer) = (client.begin_operation().await.unwrap(), client.begin_operation().await.unwrap());
+    outer.begin_operation().await.unwrap().propose(Bytes::from("command")).await.unwrap();
+    client.close();
+    assert_eq!(idle.members().await, Err(ClientError::Closed));
+    assert!(matches!(outer.members().await, Err(ClientError::Unknown(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_of_another_kind_is_not_taken_for_an_earlier_release() {
+    let client = Cluster::default().replies([Reply::Expired]).client();
+    let unexpected = ClientError::unexpected(&Reply::Expired);
+    assert_eq!(client.policy().await.err(), Some(AccessError::Client(unexpected.clone())));
+    assert!(matches!(client.tokens().await, Err(TokenError::Client(error)) if error == unexpected));
+    assert_eq!(client.own_grants().await, Err(unexpected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_topic_command_succeeds_only_if_its_change_is_in_effect() {
+    let cluster = Cluster::at_level(6);
+    let (manager, none) = (cluster.manager().await, TopicChanges::default());
+    cluster.replies([ordered(Err(Refusal::TopicVersionStale { current: 9 }))]);
+    for (changes, is_made) in [
+        (TopicChanges { min_in_sync: Some(2), ..none }, true),
+        (TopicChanges { recovery: Some(Recovery::Unclean), ..none }, false),
+        (TopicChanges { retention: Some(Retention { bytes: Some(1), seconds: None }), ..none }, false),
+    ] {
+        assert_eq!(manager.configure_topic("t", changes).await.is_ok(), is_made, "{changes:?}");
+    }
+    let stale = Refusal::PartitionCountStale { current: 3 };
+    cluster.replies([ordered(Err(stale.clone()))]);
+    assert_eq!(manager.add_partitions("t", 2).await, Ok(()));
+    assert_eq!(manager.add_partitions("t", 1).await, Err(stale.into()));
+    let topic = manager.with_metadata(|metadata| metadata.topic_named("t").unwrap().0);
+    cluster.replies([ordered(Err(Refusal::TopicExists(topic)))]);
+    assert_eq!(manager.create_topic(NewTopic::new("t", 1)).await, Ok(topic));
+}
+
+#[tokio::test(start_paused = true)]
+async fn assignment_to_an_inactive_node_is_planned_at_most_five_times() {
+    let refusal = Refusal::NodeIsNotActive(id(2));
+    for (refusals, expected) in [(4, Ok(())), (5, Err(PartitionError::Refused(refusal.clone())))] {
+        let mut replies = vec![ordered(Err(refusal.clone())); refusals];
+        replies.push(ordered(Ok(Outcome::Changed)));
+        let manager = Cluster::at_level(6).replies(replies).manager().await;
+        assert_eq!(manager.add_partitions("t", 1).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_is_resent_only_if_the_leader_could_not_decode_it() {
+    let transact = async |first: Answer| {
+        let replies = [done(&first), ordered(Ok(Outcome::Same)), done(&Answer::Malformed)];
+        Cluster::default().replies(replies).client().transact(&Transaction::new()).await
+    };
+    assert!(matches!(transact(Answer::Malformed).await, Err(ClientError::NotUpgraded(_))));
+    assert!(matches!(transact(Answer::Stored).await, Err(ClientError::Answer(_))));
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+struct Echo;
+
+impl Replicated for Echo {
+    type Command = u8;
+    type Answer = u8;
+    type Query = u8;
+    type Reply = u8;
+
+    fn apply(&mut self, _: &Context, command: u8) -> u8 {
+        command
+    }
+
+    fn query(&self, query: u8) -> u8 {
+        query
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn typed_command_waits_for_its_version_until_the_timeout() {
+    let apply = async |replies: &[Reply]| {
+        Cluster::default().replies(replies.to_vec()).client().typed::<Echo>().apply(&7).await
+    };
+    let upgrade = [done(&CommandResult::<u8>::NoMachine), answer(&()), done(&CommandResult::Answer(7_u8))];
+    assert_eq!(apply(&upgrade).await, Ok(7));
+    let too_low = ClientError::VersionTooLow { needed: 1, in_force: 0 };
+    assert_eq!(apply(&[done(&CommandResult::<u8>::TooEarly(0))]).await, Err(too_low));
+}
+
+/// The key-value store encodes a missing key like a plain reply of zero.
+#[tokio::test(start_paused = true)]
+async fn plain_reply_is_accepted_only_for_a_query_without_a_mode() {
+    let query = async |replies: &[Reply]| {
+        Cluster::default().replies(replies.to_vec()).client().typed::<Echo>().query(&0).await
+    };
+    assert_eq!(query(&[answer(&()), answer(&QueryResult::Plain(0_u8))]).await, Ok(0));
+    for (replies, expected) in [
+        (vec![answer(&Answer::Value(None))], "only the key-value store"),
+        (vec![answer(&())], "cannot decode this query"),
+        (vec![answer(&99_u8)], "the reply cannot be decoded"),
+        (vec![answer(&()), answer(&99_u8)], "the reply cannot be decoded"),
+    ] {
+        let error = query(&replies).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
