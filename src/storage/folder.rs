@@ -371,3 +371,53 @@ impl Bytes for fs::File {
         self.sync_data()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use core::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn lock_error_names_the_process_that_holds_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = SystemFolder::claim(directory.path()).unwrap();
+        let other = (std::process::id() + 1).to_string();
+        folder.create(LOCK).unwrap().write_all(other.as_bytes()).unwrap();
+        let place = format!("{} (locked by process {other})", folder.place());
+        assert_eq!(SystemFolder::claim(directory.path()).err(), Some(StorageError::InUse { place }));
+    }
+
+    #[test]
+    fn reader_does_not_ignore_a_lock_file_that_it_cannot_open() {
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(LOCK, directory.path().join(LOCK)).unwrap();
+        assert!(matches!(SystemFolder::open_to_read(directory.path()), Err(StorageError::Open { .. })));
+    }
+
+    #[test]
+    fn parent_of_a_bare_file_name_is_the_working_directory() {
+        assert_eq!(SystemFolder::of_others(Path::new("backup").parent().unwrap()).place(), ".");
+    }
+
+    #[test]
+    fn synced_write_works_without_dsync() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = SystemFolder::of_others(directory.path());
+        let (mut file, mut found) = (folder.create("file").unwrap(), [1; 4]);
+        folder.write_synced(&mut file, 2, b"ab").unwrap();
+        file.read(0, &mut found).unwrap();
+        assert_eq!(found, *b"\0\0ab");
+    }
+
+    #[test]
+    fn only_a_directory_in_service_waits_for_a_descriptor() {
+        for (is_in_service, expected) in [(false, Errno::MFILE), (true, Errno::NOENT)] {
+            let folder = SystemFolder::of_others(Path::new("unused"));
+            folder.is_in_service.store(is_in_service, Ordering::Relaxed);
+            let errors = RefCell::new([Errno::MFILE, Errno::NFILE, Errno::NOENT].into_iter());
+            let opened = folder.with_descriptor::<()>(|| Err(errors.borrow_mut().next().unwrap().into()));
+            assert_eq!(Errno::from_io_error(&opened.unwrap_err()), Some(expected));
+        }
+    }
+}

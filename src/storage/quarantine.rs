@@ -155,3 +155,22 @@ pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
 pub fn set_aside<F: Folder>(folder: &F) -> Result<(), StorageError> {
     quarantine_store(folder)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::folder::SystemFolder;
+
+    #[test]
+    fn resumed_quarantine_overwrites_no_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = SystemFolder::of_others(directory.path());
+        begin(&folder, 1).unwrap();
+        folder.create("damaged.1.log-1").unwrap();
+        folder.create("log-1").unwrap();
+        quarantine_store(&folder).unwrap();
+        let mut names = folder.list().unwrap();
+        names.sort();
+        assert_eq!(names, ["damaged.1.log-1", "damaged.2.log-1", DONE]);
+    }
+}

@@ -73,4 +73,15 @@ mod tests {
         drop(report);
         assert_eq!(StartReport::read(folder.path()), None);
     }
+
+    #[test]
+    fn empty_or_stale_report_is_ignored() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = SystemFolder::of_others(folder.path()).create(NAME).unwrap();
+        assert_eq!(StartReport::read(folder.path()), None);
+        file.write(0, b"report").unwrap();
+        assert_eq!(StartReport::read(folder.path()).unwrap(), "report");
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_eq!(StartReport::read(folder.path()), None);
+    }
 }

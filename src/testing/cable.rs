@@ -98,3 +98,16 @@ impl AsyncUdpSocket for CabledSocket {
         self.socket.may_fragment()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn healing_does_not_reconnect_a_removed_cable() {
+        let cable = Cable::default();
+        cable.remove();
+        cable.set_cut(false);
+        assert_eq!(cable.state(), State::Removed);
+    }
+}

@@ -444,3 +444,46 @@ impl Deadline {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::KeyValue;
+
+    /// Returns a cluster whose only node is down, and panics when it starts.
+    fn unstarted() -> TestCluster {
+        let new_machine = boxed(|_| -> KeyValue { panic!("no state machine") });
+        TestCluster::new(Settings::new(1, Vec::new()).unwrap(), new_machine)
+    }
+
+    #[tokio::test]
+    async fn node_that_is_down_can_be_isolated_and_stopped() {
+        let mut cluster = unstarted();
+        cluster.isolate(1).await.unwrap();
+        cluster.stop(1).await.unwrap();
+        assert!(cluster.isolated.contains(&1));
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "no state machine")]
+    async fn panic_during_a_start_reaches_the_test() {
+        let _ = unstarted().restart(1).await;
+    }
+
+    #[tokio::test]
+    async fn cancelled_start_is_an_error() {
+        let (mut cluster, start) = (unstarted(), tokio::spawn(core::future::pending()));
+        start.abort();
+        cluster.starting = Some((1, start));
+        let result = cluster.finish_start().await;
+        assert!(matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled })));
+    }
+
+    #[tokio::test]
+    async fn wait_for_a_leader_times_out() {
+        let cluster = unstarted();
+        tokio::time::pause();
+        let error = cluster.leader().await.unwrap_err();
+        assert_eq!(error.to_string(), "the connected nodes [] have no leader after 30 s");
+    }
+}

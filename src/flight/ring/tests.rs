@@ -131,3 +131,14 @@ fn the_parts_of_a_received_snapshot_are_not_kept_beside_it() {
     let length = replayed(&mut cluster.observer.ring);
     assert!((4 * RING_BYTES..5 * RING_BYTES).contains(&length), "a flight of {length} bytes");
 }
+
+#[test]
+fn hashed_recording_that_ends_with_a_received_snapshot_is_discarded() {
+    for (payloads, is_kept) in [(Payloads::Hashed, false), (Payloads::Whole, true)] {
+        let mut cluster = cluster(payloads);
+        let mut snapshot = cluster.disk(1).durable.snapshot.clone().unwrap();
+        snapshot.state = "from the leader".into();
+        cluster.observer.ring.output(&Output::SaveSnapshot(snapshot));
+        assert_eq!(cluster.observer.ring.take(Reason::Asked).is_some(), is_kept);
+    }
+}

@@ -376,3 +376,30 @@ fn include_first_batch(part: &mut [Change]) {
         *start = batch.first;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::KeyValue;
+    use crate::node::tests::cluster::{Cluster, id};
+    use crate::storage::backup::format::{Format, Writer};
+
+    #[test]
+    fn backup_of_a_state_in_memory_is_rejected_unless_a_later_version_can_add_the_database() {
+        let mut cluster = Cluster::form(vec![KeyValue::default()]);
+        let durable = cluster.disk(1).durable.clone();
+        let version = durable.cluster_state().unwrap().version();
+        let Durable { standing, snapshot, entries, hard_state, .. } = durable;
+        let owner = Owner { cluster: "test".parse().unwrap(), node: id(1) };
+        let head = Head { owner, snapshot: snapshot.unwrap(), entries, hard_state, standing };
+        let mut writer =
+            Writer::begin(Vec::new(), Format { has_database: false, is_interleaved: false }).unwrap();
+        writer.put(&BackupFrame::Head(Box::new(head))).unwrap();
+        let check = |latest| {
+            let unchecked = Some(Rules::new(KeyValue::NAME, 1..=latest));
+            Backup { unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }.check_database()
+        };
+        assert!(check(version).unwrap_err().to_string().contains(IN_MEMORY));
+        check(version + 1).unwrap();
+    }
+}

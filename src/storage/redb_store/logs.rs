@@ -289,3 +289,24 @@ fn name((topic, number): LogKey) -> String {
 fn sealed(topic: u64, number: u32, first: u64) -> Vec<u8> {
     [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first.to_le_bytes()].concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::NodeId;
+    use crate::storage::Owner;
+
+    #[test]
+    fn read_that_begins_at_a_damaged_batch_fails() {
+        let owner = Owner { cluster: "test".parse().unwrap(), node: NodeId::new(1).unwrap() };
+        let store =
+            RedbStorage::open_backend(redb::backends::InMemoryBackend::new(), "memory", &owner).unwrap();
+        let transaction = store.begin_write().unwrap();
+        transaction.open_table(BATCHES).unwrap().insert((1, 0, 5), b"no checksum".as_slice()).unwrap();
+        transaction.commit().unwrap();
+        for from in [4, 5].map(Offset::new) {
+            let read = Read { partition: partition((1, 0)), from, until: Offset::new(6), bytes: 100 };
+            assert!(matches!(store.read_batches(&read), Err(StorageError::Damaged { .. })), "{from}");
+        }
+    }
+}

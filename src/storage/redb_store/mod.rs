@@ -500,3 +500,17 @@ fn checksum(key: &[u8], body: &[u8]) -> u64 {
 fn damaged(place: &str, record: &str, reason: &str) -> StorageError {
     StorageError::Damaged { place: place.to_owned(), record: record.to_owned(), reason: reason.to_owned() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::NodeId;
+
+    #[test]
+    fn store_in_a_missing_directory_cannot_be_opened() {
+        let directory = tempfile::tempdir().unwrap();
+        let owner = Owner { cluster: "test".parse().unwrap(), node: NodeId::new(1).unwrap() };
+        let opened = RedbStorage::open(&directory.path().join("missing/store"), &owner);
+        assert!(matches!(opened, Err(StorageError::Open { .. })));
+    }
+}

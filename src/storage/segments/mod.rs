@@ -517,3 +517,6 @@ impl<F: Folder> Storage for SegmentStorage<F> {
         Some(Box::new(SnapshotFiles::new(self.folder.share(), Arc::clone(&self.named), self.spares.clone())))
     }
 }
+
+#[cfg(test)]
+mod tests;

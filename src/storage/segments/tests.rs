@@ -1,0 +1,318 @@
+//! Logs in states that need several faults at once, or records that this version does not write.
+
+use std::fs;
+
+use rustix::io::Errno;
+use tempfile::TempDir;
+
+use super::content::{Content, has_record_behind, read_readable};
+use super::gap::Gap;
+use super::spares::segment_name;
+use super::*;
+use crate::base::id::{BootId, LeaderEpoch, NodeId, Offset, TopicId};
+use crate::base::time::WallSeconds;
+use crate::formation::FormationState;
+use crate::partition::log::What;
+use crate::partition::records::OpaqueBatch;
+use crate::raft::{Membership, Position, Snapshot};
+use crate::storage::folder::{Bytes as FileBytes, SystemFolder};
+
+type Store = SegmentStorage<SystemFolder>;
+
+const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
+const LENGTH: u64 = 16 * 1024;
+
+fn owner() -> Owner {
+    Owner { cluster: "test".parse().unwrap(), node: NodeId::new(1).unwrap() }
+}
+
+fn open(directory: &TempDir) -> Result<Store, StorageError> {
+    Store::resume_sized(SystemFolder::of_others(directory.path()), &owner(), 7, LENGTH, |_| ())
+}
+
+/// Returns a log with one record.
+fn booted() -> (TempDir, Store) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = open(&directory).unwrap();
+    store.write(&boot(1)).unwrap();
+    (directory, store)
+}
+
+fn boot(number: u64) -> WriteBatch {
+    WriteBatch { boot: Some(BootId::new(number)), ..WriteBatch::default() }
+}
+
+fn snapshot() -> Snapshot {
+    Snapshot {
+        at: Position::default(),
+        membership: Membership::of_voters([owner().node]),
+        state: "state".into(),
+    }
+}
+
+/// Returns a batch of one record.
+fn batch(first: u64) -> Batch {
+    let records = OpaqueBatch::new(1, 1, "payload").encode();
+    Batch {
+        first: Offset::new(first),
+        epoch: LeaderEpoch::new(2),
+        count: 1,
+        stamp: None,
+        time: WallSeconds(1),
+        records,
+    }
+}
+
+fn append(batch: Batch) -> WriteBatch {
+    let logs = vec![log::Change { partition: PARTITION, what: What::Append(batch) }];
+    WriteBatch { logs, ..WriteBatch::default() }
+}
+
+fn no_change() -> Change<'static> {
+    let (entries, logs) = Default::default();
+    Change { boot: None, standing: None, hard_state: None, snapshot: None, compact: None, entries, logs }
+}
+
+fn rotate(store: &mut Store) {
+    store.state.logs = store.index.states();
+    store.encode(&Record::State(Cow::Owned(store.state.clone())));
+    store.rotate(0).unwrap();
+}
+
+/// Creates the next segment without its first record, as a crash during a rotation leaves it.
+fn begin_rotation(store: &Store) {
+    let segment = Segment { number: store.current.segment.number + 1, ..store.current.segment };
+    Current::start(&store.folder, segment, LENGTH, None, 0, 0).unwrap();
+}
+
+/// Writes a record without a seal, and flips the bits of `mask` in the last byte of its payload.
+fn put_damaged(store: &mut Store, change: Change<'_>, batch: Batch, mask: u8) {
+    let writing = LogWrites::of(&append(batch).logs);
+    store.encode(&Record::Batch(Change { logs: Cow::Owned(writing.records.clone()), ..change }));
+    writing.put(&mut store.buffer);
+    let last = store.buffer.len() - 1;
+    let at = store.current.end + to_u64(last);
+    store.current.put(&mut store.buffer).unwrap();
+    store.current.file.write(at, &[store.buffer[last] ^ mask]).unwrap();
+}
+
+/// Writes a gap for the first segment, and leaves the file of that segment.
+fn save_gap(store: &Store) {
+    Gap { previous_end: 0, highest: 0, kept: [].into() }.save(&store.folder, 1, store.owner).unwrap();
+}
+
+fn content(store: &Store) -> Content {
+    Content::load(&store.folder, 1, store.owner).ok().unwrap()
+}
+
+#[track_caller]
+fn assert_damaged(directory: &TempDir, expected: &str) {
+    let error = open(directory).err();
+    assert!(
+        matches!(&error, Some(StorageError::Damaged { reason, .. }) if reason.contains(expected)),
+        "{error:?}"
+    );
+}
+
+#[test]
+fn record_with_another_predecessor_is_not_replayed() {
+    let (directory, mut store) = booted();
+    store.current.checksum ^= 1;
+    store.write(&boot(2)).unwrap();
+    assert_damaged(&directory, "later records exist");
+}
+
+#[test]
+fn log_must_begin_with_its_first_batch_or_a_state() {
+    let (directory, mut store) = booted();
+    store.encode(&Record::Batch(no_change()));
+    store.rotate(0).unwrap();
+    store.folder.remove(&segment_name(1)).unwrap();
+    assert_damaged(&directory, "before its first record");
+}
+
+#[test]
+fn segment_numbers_must_be_consecutive() {
+    let (directory, mut store) = booted();
+    store.current.segment.number += 1;
+    rotate(&mut store);
+    assert_damaged(&directory, "later records exist");
+}
+
+#[test]
+fn unsealed_damaged_batch_must_continue_its_partition() {
+    let stale = Batch { epoch: LeaderEpoch::new(1), ..batch(1) };
+    for (damaged, continues) in [(batch(1), true), (batch(0), false), (batch(2), false), (stale, false)] {
+        let (directory, mut store) = booted();
+        store.write(&append(batch(0))).unwrap();
+        put_damaged(&mut store, no_change(), damaged, u8::MAX);
+        store.finish().unwrap();
+        if continues {
+            open(&directory).unwrap();
+        } else {
+            assert_damaged(&directory, "does not continue");
+        }
+    }
+}
+
+#[test]
+fn raft_state_of_an_unsealed_damaged_record_must_be_superseded() {
+    let mark = Mark { at: snapshot().at, membership: snapshot().membership };
+    for change in [
+        Change { standing: Some(FormationState::Damaged), ..no_change() },
+        Change { snapshot: Some(mark.clone()), ..no_change() },
+        Change { compact: Some(mark), ..no_change() },
+    ] {
+        let (directory, mut store) = booted();
+        put_damaged(&mut store, change, batch(0), u8::MAX);
+        store.finish().unwrap();
+        assert_damaged(&directory, "Raft state that is still needed");
+        // A state that does not continue the log supersedes nothing.
+        store.current.checksum ^= 1;
+        rotate(&mut store);
+        assert_damaged(&directory, "Raft state that is still needed");
+    }
+}
+
+#[test]
+fn bit_is_corrected_only_if_the_payload_checksum_confirms_it() {
+    for (batch, is_confirmed) in
+        [(batch(0), true), (Batch { records: "no checksum".into(), ..batch(0) }, false)]
+    {
+        let (_directory, mut store) = booted();
+        let offset = store.current.end;
+        put_damaged(&mut store, no_change(), batch, 1);
+        let mut found = content(&store);
+        assert_eq!(found.record(offset).is_some(), is_confirmed);
+        assert_eq!(found.bytes != content(&store).bytes, is_confirmed);
+    }
+}
+
+#[test]
+fn misdirected_record_counts_only_if_it_was_written_for_an_aligned_offset() {
+    let (_directory, mut store) = booted();
+    let end = store.current.end;
+    for (written_for, counts) in [(end + 8, true), (end + 9, false)] {
+        store.encode(&Record::Batch(no_change()));
+        store.current.segment.seal(written_for, 2, 0, &mut store.buffer);
+        store.current.file.write(end, &store.buffer).unwrap();
+        assert_eq!(has_record_behind(&content(&store), end, 1), counts);
+    }
+}
+
+#[test]
+fn gap_in_place_of_live_batches_of_the_checkpoint_is_damage() {
+    let (directory, mut store) = booted();
+    store.write(&append(batch(0))).unwrap();
+    rotate(&mut store);
+    rotate(&mut store);
+    open(&directory).unwrap();
+    assert!(store.folder.open(checkpoint::NAME).is_ok());
+    save_gap(&store);
+    assert_damaged(&directory, "a log file that is still needed");
+}
+
+#[test]
+fn start_fails_if_a_segment_beside_its_gap_cannot_be_renamed() {
+    let (directory, mut store) = booted();
+    rotate(&mut store);
+    save_gap(&store);
+    let obstacle = directory.path().join(format!("damaged.0.{}", segment_name(1)));
+    fs::create_dir(&obstacle).unwrap();
+    assert!(matches!(open(&directory), Err(StorageError::Failed { .. })));
+    fs::remove_dir(&obstacle).unwrap();
+    open(&directory).unwrap();
+}
+
+#[test]
+fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
+    let (_directory, mut store) = booted();
+    for _ in 0..35 {
+        rotate(&mut store);
+    }
+    let gap = Gap { previous_end: store.full[30].end, highest: 0, kept: [].into() };
+    gap.save(&store.folder, 32, store.owner).unwrap();
+    store.full[31] = Full::gap(32, 0);
+    // The job has a limit of 32 segments. The drop waits for it.
+    Checkpoints::new(store.folder.share(), 1).begin_if_due(store.owner, store.full.make_contiguous());
+    let replay = checkpoint::load(&store.folder, store.owner, &Vec::from_iter(1..=36)).unwrap();
+    assert_eq!(replay.full.len(), 33);
+}
+
+#[test]
+fn one_write_moves_a_bounded_number_of_bytes() {
+    let (_directory, mut store) = booted();
+    store.segment_bytes = 1024 * 1024;
+    rotate(&mut store);
+    let records = OpaqueBatch::new(1, 1, vec![7; 256 * 1024]).encode();
+    store.write(&append(Batch { records, ..batch(0) })).unwrap();
+    store.write(&append(batch(1))).unwrap();
+    rotate(&mut store);
+    store.begin_to_empty(2);
+    for remains in [true, false] {
+        store.write(&WriteBatch::default()).unwrap();
+        assert_eq!(store.index.is_in_use(2), remains);
+    }
+}
+
+#[test]
+fn moved_batch_does_not_create_a_log() {
+    let (_directory, mut store) = booted();
+    let mut writing = LogWrites::default();
+    writing.moved(PARTITION, batch(0));
+    store.append_with(&WriteBatch::default(), writing).unwrap();
+    assert!(!store.index.is_in_use(1));
+    let durable = Store::open(store.folder.share(), &owner(), 8).unwrap().recover().unwrap();
+    assert!(durable.logs.get(PARTITION).is_none());
+}
+
+#[test]
+fn discarding_a_segment_ignores_only_a_missing_file() {
+    let (directory, mut store) = booted();
+    store.discard(9).unwrap();
+    fs::create_dir(directory.path().join(segment_name(9))).unwrap();
+    assert!(store.discard(9).is_err());
+}
+
+#[test]
+fn salvage_fails_without_records_or_if_a_segment_cannot_be_opened() {
+    let (directory, store) = booted();
+    let salvage = |prefix| Salvage::read(store.folder.share(), &owner(), prefix).err();
+    assert_eq!(salvage(""), None);
+    assert!(matches!(salvage("damaged.1."), Some(StorageError::Open { .. })));
+    fs::create_dir(directory.path().join(segment_name(2))).unwrap();
+    assert!(matches!(salvage(""), Some(StorageError::Failed { .. })));
+}
+
+/// A file whose first block is lost, and whose other blocks time out.
+struct FailingFile;
+
+impl FileBytes for FailingFile {
+    fn length(&self) -> io::Result<u64> {
+        Ok(LENGTH)
+    }
+
+    fn read(&self, offset: u64, _: &mut [u8]) -> io::Result<()> {
+        Err(if offset == 0 { Errno::IO } else { Errno::TIMEDOUT }.into())
+    }
+
+    fn write(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(Errno::IO.into())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Err(Errno::IO.into())
+    }
+}
+
+#[test]
+fn transient_error_after_a_lost_block_is_not_read_as_zeros() {
+    assert_eq!(read_readable(&FailingFile, 0, &mut [0; 8192]).unwrap_err().kind(), io::ErrorKind::TimedOut);
+}
+
+#[test]
+fn interrupted_rotation_loses_nothing() {
+    let (directory, store) = booted();
+    begin_rotation(&store);
+    assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
+}
