@@ -80,6 +80,11 @@ impl<F: Folder> Current<F> {
         Ok(Current { file, segment, length, begin, end, serial, checksum, highest })
     }
 
+    /// Returns whether a crash has left this segment without its state. Only the earlier segments have the state then.
+    pub(super) fn is_bare(&self) -> bool {
+        self.end == HEADER_BYTES && self.serial > 0
+    }
+
     /// Writes the record in `buffer`, which contains the state, and syncs the file.
     pub(super) fn put_state(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.put(buffer)?;

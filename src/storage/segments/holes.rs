@@ -12,6 +12,10 @@ use crate::storage::folder::{Folder, is_lost};
 impl<F: Folder> SegmentStorage<F> {
     /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
     pub(super) fn replace_holes(&mut self) -> io::Result<()> {
+        // A replay needs a state after each gap.
+        if self.current.is_bare() {
+            return Ok(());
+        }
         while let Some(number) = self.scrub.next_to_replace().filter(|_| self.mover.is_idle()) {
             if self.needs_snapshot(number) || number == self.current.segment.number {
                 break;

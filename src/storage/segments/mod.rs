@@ -370,7 +370,7 @@ impl<F: Folder> SegmentStorage<F> {
     /// The state is missing if the segment was created just before a crash. It is made durable before the
     /// records after it. Returns whether a state was written.
     fn make_room(&mut self) -> io::Result<bool> {
-        let is_bare = self.current.end == HEADER_BYTES && self.current.serial > 0;
+        let is_bare = self.current.is_bare();
         let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         let must_end = self.scrub.has_holes(self.current.segment.number) && !self.is_short;
         if !is_bare && !must_end && self.current.end + needed <= self.current.length {

@@ -199,7 +199,8 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Does a small part of the work that frees room. Returns whether there may be more to do.
     pub(super) fn tidy_some(&mut self) -> io::Result<bool> {
-        if !self.mover.is_idle() {
+        // A bare segment gets its state before any earlier one is released.
+        if self.current.is_bare() || !self.mover.is_idle() {
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }

@@ -316,3 +316,29 @@ fn interrupted_rotation_loses_nothing() {
     begin_rotation(&store);
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
 }
+
+#[test]
+fn maintenance_after_an_interrupted_rotation_keeps_the_only_copy_of_the_state() {
+    let (directory, mut store) = booted();
+    store.write(&WriteBatch { snapshot: Some(snapshot()), ..boot(2) }).unwrap();
+    begin_rotation(&store);
+    let mut store = open(&directory).unwrap();
+    // The next write fails, which has the effect of a second crash.
+    store.current.file = SystemFolder::look(directory.path()).unwrap().0.open(&segment_name(2)).unwrap();
+    assert!(store.tidy().is_err());
+    let mut store = open(&directory).unwrap();
+    assert_eq!(store.recover().unwrap().boot, BootId::new(2));
+    while store.tidy().unwrap() {}
+    assert!(store.full.is_empty());
+    assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(2));
+}
+
+#[test]
+fn gap_is_not_written_before_the_state_that_must_follow_it() {
+    let (directory, store) = booted();
+    begin_rotation(&store);
+    let mut store = open(&directory).unwrap();
+    store.scrub.note_holes(1, false);
+    store.replace_holes().unwrap();
+    assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
+}
