@@ -82,7 +82,11 @@ pub(super) fn read<F: Folder>(
         if is_requested { replay_from(false)? } else { resumed };
     let has_used_gap = note_gaps(&mut replay, &names);
     let damage = payload_damage(&place, &replay);
-    let is_emptied = numbers.is_empty() && names.iter().any(|name| is_of_log(name));
+    let is_emptied = match numbers.first() {
+        // A segment is released only after a later one has a record.
+        Some(oldest) => *oldest > first.number && replay.serial == 0,
+        None => names.iter().any(|name| is_of_log(name)),
+    };
     let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
     if replay.state.start() < replay.before || is_emptied || is_partial || has_used_gap {
         let reason = "a log file that is still needed is missing or damaged".to_owned();
@@ -203,7 +207,10 @@ impl<F: Folder> Reader<'_, F> {
                 replay.full.push_back(full);
                 let continues =
                     content.record(HEADER_BYTES).is_some_and(|first| replay.continues_with(first));
-                if !continues || full.number + 1 != *number {
+                if full.number + 1 != *number {
+                    return Err(damaged(&place, full.number, full.end));
+                }
+                if !continues {
                     // The segment was created, but the node crashed before its first record.
                     let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, 0);
                     if !is_unused || has_record_behind(&before, full.end, replay.serial) {

@@ -342,3 +342,21 @@ fn gap_is_not_written_before_the_state_that_must_follow_it() {
     store.replace_holes().unwrap();
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
 }
+
+#[test]
+fn interrupted_rotation_does_not_hide_the_loss_of_the_previous_segment() {
+    let (directory, mut store) = booted();
+    rotate(&mut store);
+    store.write(&boot(2)).unwrap();
+    begin_rotation(&store);
+    store.folder.remove(&segment_name(2)).unwrap();
+    assert_damaged(&directory, "missing");
+}
+
+#[test]
+fn interrupted_rotation_does_not_hide_the_loss_of_all_records() {
+    let (directory, store) = booted();
+    begin_rotation(&store);
+    store.folder.remove(&segment_name(1)).unwrap();
+    assert_damaged(&directory, "missing");
+}
