@@ -65,21 +65,18 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
+    /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
         let [limit, piece] = [self.window.limit(), self.window.piece()].map(to_u64);
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
         let window = self.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
-        while self.sent < self.meta.length.min(window) || self.meta.length == 0 {
+        while self.sent < self.meta.length.min(window) {
             let offset = self.sent;
             let end = self.meta.length.min(offset + part_bytes);
             let bytes = self.state.slice(to_usize(offset)..to_usize(end));
             let meta = self.meta.clone();
             cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
             self.sent = end;
-            if end == offset {
-                break;
-            }
         }
     }
 
