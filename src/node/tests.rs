@@ -262,7 +262,7 @@ pub(super) fn messages(outputs: &[Output]) -> Vec<&Message> {
 }
 
 /// Node 1, which follows node 2 in term 3.
-fn follower() -> Node<KeyValue> {
+pub(super) fn follower() -> Node<KeyValue> {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     hear(&mut node, 3, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });

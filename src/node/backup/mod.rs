@@ -2,3 +2,6 @@
 
 pub(crate) mod data;
 pub(super) mod exports;
+
+#[cfg(test)]
+mod tests;

@@ -189,3 +189,26 @@ impl Part for Audits {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::node::tests::{formed, start};
+    use crate::raft::{BIRTH, Entry, Position};
+
+    #[test]
+    fn node_that_is_far_behind_skips_an_audit() {
+        for (backlog, takes_part) in [(BACKLOG_MAX, true), (BACKLOG_MAX + 1, false)] {
+            let mut durable = formed();
+            for _ in 0..backlog {
+                let index = durable.hard_state.commit.next();
+                durable.entries.push(Entry::of_command(Position { index, ..BIRTH }, Bytes::new()));
+                durable.hard_state.commit = index;
+            }
+            let node = start(durable, Instant::ORIGIN);
+            assert_eq!(Audits::default().note_audit(&node.cx), takes_part);
+        }
+    }
+}

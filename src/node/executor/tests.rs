@@ -2,13 +2,17 @@
 
 use bytes::Bytes;
 
+use super::task::{ExecutorTask, Results};
 use super::*;
 use crate::application::state_machine::{
     ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine,
 };
-use crate::cluster_state::session::Proposal;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{ClusterTime, Proposal, SESSIONS_END};
 use crate::node::tests::cluster::Cluster;
+use crate::node::tests::formed_at;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};
+use crate::raft::{BIRTH, Entry, Position};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,6 +25,8 @@ enum Binary {
     FailsAtPoison,
     FailsToRestore,
     PanicsAtRestore,
+    PanicsAtDeadline,
+    PanicsAtSessionEnd,
 }
 
 /// A text to which commands are appended. Some commands and queries have a special meaning.
@@ -53,7 +59,12 @@ impl StateMachine for Text {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
+        assert!(self.binary != Binary::PanicsAtDeadline || self.text.is_empty(), "no deadline");
         self.alarm
+    }
+
+    fn session_ended(&mut self, _context: &Context, _session: LogIndex) {
+        assert!(self.binary != Binary::PanicsAtSessionEnd, "no session");
     }
 
     fn deadline_reached(&mut self, context: &Context) {
@@ -441,4 +452,50 @@ fn restart_of_all_nodes_does_not_delay_a_timer() {
         cluster.pass(8 * SECOND + lost);
         assert!(cluster.nodes[&1].state_machine().text.starts_with("rung"), "graceful: {is_graceful}");
     }
+}
+
+#[test]
+fn snapshot_is_not_installed_if_the_restored_state_panics_at_its_deadline() {
+    let cluster = joined(Binary::PanicsAtDeadline, Limits::default(), "state");
+    let node = &cluster.nodes[&4];
+    assert!(matches!(node.halted(), Some(Halt::StateMachineFailed(_))), "{:?}", node.halted());
+    assert_eq!(node.status().stats.snapshots_installed, 0);
+}
+
+#[test]
+fn unreadable_snapshot_is_accepted_only_if_it_is_initial_and_equals_the_state() {
+    for (state, is_initial, is_accepted) in
+        [("own", true, true), ("own", false, false), ("other", true, false)]
+    {
+        let mut machine = Text { binary: Binary::FailsToRestore, text: "own".to_owned(), ..Text::default() };
+        assert_eq!(calls::restore(&mut machine, 1, state.as_bytes(), is_initial).is_ok(), is_accepted);
+    }
+}
+
+/// Runs one task with these sealed proposals. Returns the number that it has applied.
+fn apply_in_one_task(machine: &mut Text, proposals: Vec<Bytes>) -> usize {
+    let (cluster_state, _) = ClusterState::restore(&formed_at(SESSIONS_END).snapshot.unwrap().state).unwrap();
+    let positions = (3..).map(|index| Position { index: LogIndex::new(index), ..BIRTH });
+    let entries = positions.zip(proposals).map(|(at, proposal)| Entry::of_command(at, proposal)).collect();
+    let task = ExecutorTask::Apply { dry_run: cluster_state.dry_run(), entries, watched: None };
+    task.run(machine, &mut Results::default(), &mut || true)
+}
+
+#[test]
+fn command_is_not_applied_after_a_panic_at_a_session_that_its_entry_expires() {
+    let open = Proposal::Open { lifetime: 3 * SECOND }.seal(ClusterTime::default());
+    let late = Proposal::Command("x".into()).seal(ClusterTime::default().after(60 * SECOND));
+    for (binary, count, text) in [(Binary::Correct, 3, "xx"), (Binary::PanicsAtSessionEnd, 2, "")] {
+        let mut machine = Text { binary, ..Text::default() };
+        assert_eq!(apply_in_one_task(&mut machine, vec![open.clone(), late.clone(), late.clone()]), count);
+        assert_eq!(machine.text, text);
+    }
+}
+
+#[test]
+fn task_ends_at_its_limit_of_calls() {
+    let mut machine = Text::default();
+    let command = Proposal::Command("x".into()).seal(ClusterTime::default());
+    let count = apply_in_one_task(&mut machine, vec![command; 3000]);
+    assert_eq!((count, machine.text.len()), (2048, 2048));
 }

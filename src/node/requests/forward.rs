@@ -209,6 +209,9 @@ fn reply_unknown(cx: &mut Context, id: RequestId) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster_state::session::Proposal;
+    use crate::node::tests::{follower, id};
+    use crate::node::{Output, Peer};
 
     #[test]
     fn a_rebuilt_node_with_a_lower_boot_number_can_forward() {
@@ -220,5 +223,19 @@ mod tests {
             !is_new(7 << 59) && !is_new(5 << 59) && !is_new((5 << 59) + 1),
             "copies are still recognized"
         );
+    }
+
+    #[test]
+    fn queued_proposal_goes_to_the_leader_whose_answer_it_awaits() {
+        let (mut cx, mut forwards) = (follower().cx, Forwards::default());
+        for leader in [2, 3] {
+            let submitted = Submitted { sender: None, proposal: Proposal::Command("command".into()) };
+            forwards.forward(&mut cx, RequestId::new(leader), id(leader), submitted);
+        }
+        forwards.send(&mut cx);
+        for leader in [2, 3] {
+            let Some(Output::Send { to, .. }) = cx.outputs.pop_front() else { panic!("nothing is sent") };
+            assert_eq!(to, Peer::Node(id(leader)));
+        }
     }
 }

@@ -1,18 +1,24 @@
-//! A step that applies committed entries ends when it has done enough, however short the entries are.
+//! How much a step applies, and how a node routes work that is late, refused or interrupted.
 
 use bytes::Bytes;
 
 use super::*;
+use crate::application::access::ACCESS_CHANGES;
 use crate::application::kv::KeyValue;
 use crate::base::effort;
-use crate::base::id::{BootId, LogIndex, NodeEpoch, Token};
+use crate::base::id::{BootId, LogIndex, NodeEpoch, RequestId, Term, Token};
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ClusterTime, Proposal};
-use crate::node::Durable;
-use crate::node::tests::{formed, hear, id, parts_at, settle, start, told_by_2};
+use crate::cluster_state::session::{ClusterTime, Proposal, Release, Termination};
+use crate::node::protocol::message::StateMessage;
+use crate::node::snapshots::SnapshotTask;
+use crate::node::tests::{
+    catch_up, elected, follower, formed, formed_at, hear, id, leader, messages, parts_at, replies, settle,
+    start, told_by_2,
+};
+use crate::node::{Durable, Halt, Input, NotReady, Reply};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FenceReason, TopicSpec};
-use crate::raft::{Body, Entry, Position};
+use crate::raft::{BIRTH, Body, Entry, Membership, Position, Snapshot};
 
 /// Number of partitions, all of which node 2 leads.
 const PARTITIONS: usize = 3000;
@@ -89,4 +95,151 @@ fn entries_that_wait_for_the_next_step_are_not_applied_after_a_snapshot_that_con
     settle(&mut node);
     assert_eq!((node.cx.applied, node.metadata().partitions()), (snapshot.at.index, 0));
     node.assert_invariants();
+}
+
+/// A follower that is saving its leader's snapshot, which has this state and index 20.
+fn receiving(state: Bytes) -> Node<KeyValue> {
+    let mut node = follower();
+    let snapshot = Snapshot { state, ..parts_at(20).1 };
+    node.state.snapshots.task = Some(SnapshotTask::Receiving(id(2), Term::new(3), snapshot));
+    node
+}
+
+#[test]
+fn snapshot_that_is_restored_during_an_election_is_installed_under_the_next_leader() {
+    let (_, snapshot) = parts_at(20);
+    let mut node = receiving(snapshot.state);
+    node.defer_calls();
+    node.handle(node.cx.now, Input::SnapshotSaved);
+    settle(&mut node);
+    hear(&mut node, 3, Body::TimeoutNow);
+    settle(&mut node);
+    let restored = node.execute(|| true).unwrap();
+    node.handle(node.cx.now, restored);
+    for _ in 0..100 {
+        settle(&mut node);
+        node.handle_timeout(node.deadline().unwrap());
+    }
+    assert_eq!((node.cx.applied, node.cx.last_index()), (snapshot.at.index, BIRTH.index));
+
+    hear(&mut node, 5, Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() });
+    settle(&mut node);
+    assert_eq!(node.indexes().unwrap().applied, snapshot.at.index);
+    assert!(node.state.snapshots.task.is_none());
+    node.assert_invariants();
+}
+
+#[test]
+fn snapshot_of_an_unknown_feature_level_halts_the_node_once_and_is_not_installed() {
+    let mut node = receiving(formed_at(2).snapshot.unwrap().state);
+    node.cx.config.limits.feature_level_max = 1;
+    node.handle(node.cx.now, Input::SnapshotSaved);
+    settle(&mut node);
+    assert!(matches!(node.halted(), Some(Halt::Outdated(_))), "{:?}", node.halted());
+    assert_eq!(node.cx.last_index(), BIRTH.index);
+    assert!(node.halts_if_outdated());
+    assert_eq!(settle(&mut node), []);
+}
+
+#[test]
+fn snapshot_that_waits_behind_an_unreadable_one_is_dropped() {
+    let mut node = receiving("unreadable".into());
+    let (parts, next) = parts_at(40);
+    for part in parts {
+        told_by_2(&mut node, part);
+    }
+    assert_eq!(node.state.transfers.bytes_received(), to_u64(next.state.len()));
+    node.handle(node.cx.now, Input::SnapshotSaved);
+    settle(&mut node);
+    assert_eq!(node.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
+    assert_eq!((node.cx.applied, node.state.transfers.bytes_received()), (BIRTH.index, 0));
+}
+
+#[test]
+fn leader_builds_a_snapshot_for_a_member_that_the_latest_one_does_not_list() {
+    let requests: [fn(&mut Node<KeyValue>); 2] = [
+        |node| node.route_raft(raft::Output::SendSnapshot { to: id(2) }),
+        |node| node.handle_state_message(id(2), StateMessage::WantsSnapshot(BIRTH.index)),
+    ];
+    for request in requests {
+        let mut node = leader();
+        catch_up(&mut node);
+        node.cx.snapshot.as_mut().unwrap().membership = Membership::of_voters([id(1)]);
+        for sent in [0, 1] {
+            request(&mut node);
+            settle(&mut node);
+            assert_eq!((node.cx.stats.snapshots_built, node.cx.stats.snapshots_sent), (1, sent));
+        }
+    }
+}
+
+#[test]
+fn leader_builds_no_snapshot_for_a_node_that_is_not_a_member() {
+    let mut node = leader();
+    catch_up(&mut node);
+    node.handle_state_message(id(3), StateMessage::WantsSnapshot(node.cx.applied));
+    settle(&mut node);
+    assert_eq!((node.cx.stats.snapshots_built, node.cx.stats.snapshots_sent), (0, 0));
+}
+
+#[test]
+fn halted_node_builds_no_snapshot_and_reports_no_new_leader() {
+    let mut node = leader();
+    catch_up(&mut node);
+    node.halt(Halt::DatabaseFailed { reason: "broken".to_owned() });
+    settle(&mut node);
+    node.want_snapshot();
+    assert!(node.state.snapshots.task.is_none());
+
+    let before = node.cx.standing();
+    let body = Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() };
+    node.handle_raft_message(id(2), raft::Message { to: id(1), term: Term::new(3), body });
+    assert_ne!(node.cx.standing(), before);
+    node.route_standing(before);
+    assert_eq!(settle(&mut node), []);
+}
+
+#[test]
+fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
+    for unreadable in [None, Some(BIRTH.index)] {
+        let mut node = leader();
+        catch_up(&mut node);
+        node.state.snapshots.unreadable = unreadable;
+        node.state.audits.begin(&mut node.cx, node.host.freeze(), None);
+        node.handle_audited(None);
+        assert_eq!(node.state.snapshots.task.is_some(), unreadable.is_none());
+    }
+}
+
+#[test]
+fn result_of_the_executor_without_a_task_applies_nothing() {
+    let mut node = started();
+    let applied = node.cx.applied;
+    node.handle_executed(1);
+    assert_eq!(node.cx.applied, applied);
+}
+
+#[test]
+fn member_that_is_not_removed_is_never_dismissed() {
+    let mut node = leader();
+    node.route_raft(raft::Output::Refused { from: id(2), refusal: Refusal::Departed });
+    let outputs = settle(&mut node);
+    assert!(messages(&outputs).is_empty(), "{outputs:?}");
+}
+
+#[test]
+fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending() {
+    let mut node = elected(start(formed_at(ACCESS_CHANGES), Instant::ORIGIN));
+    catch_up(&mut node);
+    let termination = Termination { sessions: vec![BIRTH.index], release: Release::AtExpiry };
+    node.end_sessions(RequestId::new(1), termination.clone());
+    settle(&mut node);
+    assert_eq!(node.cx.access.under_way(), 1);
+    catch_up(&mut node);
+
+    node.cx.handle_raft(raft::Input::HandOver(id(2)));
+    node.end_sessions(RequestId::new(2), termination);
+    let replies = replies(settle(&mut node));
+    assert!(matches!(replies[..], [(2, Reply::Rejected(_))]), "{replies:?}");
+    assert_eq!(node.cx.access.under_way(), 0);
 }

@@ -369,7 +369,8 @@ impl Part for StateTransfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::tests::{elected, formed, start};
+    use crate::node::tests::{catch_up, elected, formed, id, leader, start};
+    use crate::node::{LinkState, Output};
     use crate::raft::{BIRTH, Content, Entry, Position};
 
     #[test]
@@ -389,5 +390,48 @@ mod tests {
             transfer.commit_copy(&mut node.cx, at.index);
             assert_eq!(node.indexes().unwrap().commit, commit);
         }
+    }
+
+    #[test]
+    fn leader_is_not_stalled_once_it_has_committed_in_its_term() {
+        let mut node = leader();
+        catch_up(&mut node);
+        let later = node.cx.now + node.cx.election_timeout() * STALLED_FACTOR;
+        node.cx.now = later;
+        assert!(!is_stalled(&node.cx));
+    }
+
+    #[test]
+    fn only_members_get_pieces_of_the_state() {
+        for (from, sent) in [(id(2), 5), (id(3), 0)] {
+            let (mut cx, mut transfer) = (leader().cx, StateTransfer::default());
+            transfer.handle_request(&mut cx, from, 1, Bytes::new());
+            transfer.handle_served(&mut cx, from, "piece".into());
+            assert_eq!(cx.state_bytes_sent, sent);
+        }
+    }
+
+    #[test]
+    fn node_with_a_link_to_itself_is_not_its_own_source() {
+        let mut cx = start(formed(), Instant::ORIGIN).cx;
+        for (node, source) in [(id(1), None), (id(2), Some(id(2)))] {
+            assert!(cx.links.note(&"node2:9093".parse().unwrap(), LinkState::Up { node }));
+            assert_eq!(other_source(&cx), source);
+        }
+    }
+
+    #[test]
+    fn transfer_that_ends_before_it_has_a_source_sends_nothing() {
+        let mut cx = leader().cx;
+        let mut transfer = StateTransfer { checkpoint: cx.applied, ..StateTransfer::default() };
+        cx.lacks_state = true;
+        for gap in [Some(StateGap::Ahead), None] {
+            let mut round = Round::default();
+            round.report.gap = gap;
+            transfer.begin_round(&mut cx);
+            assert_eq!(transfer.end_round(&mut cx, Some(&round)), gap.is_none());
+        }
+        let events = [Event::FetchingState(StateGap::Ahead), Event::StateFetched { bytes: 0 }];
+        assert_eq!(cx.outputs, events.map(Output::Event));
     }
 }

@@ -1,19 +1,23 @@
 //! What a snapshot leaves in memory.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::super::tests::{
-    config, elected, formed, hear, id, messages, propose, replies, settle, settle_saving,
+    config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
-use super::first_limit;
+use super::jobs::Jobs;
+use super::{PAUSE, Snapshots, first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
+use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::cluster_state::session::Proposal;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{ClusterTime, ControlEntry, Proposal};
 use crate::node::compat::rejection;
 use crate::node::parts::Part as _;
 use crate::node::tests::catch_up;
@@ -177,4 +181,53 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     node.state.snapshots.is_wanted = true;
     execute(&mut node, delete);
     assert!(matches!(node.halted(), Some(Halt::SnapshotFailed { .. })), "the disk is full again");
+}
+
+#[test]
+fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
+    let mut node = leader();
+    let snapshot = formed().snapshot.unwrap();
+    let too_long = snapshot.state.len();
+    let mut snapshots = Snapshots { lacks_room: true, too_long, pause: PAUSE.1 / 2, ..Snapshots::default() };
+    for saving in [None, Some(&snapshot)] {
+        snapshots.save_own(&mut node.cx, snapshot.clone());
+        assert_eq!(snapshots.saving(), saving);
+    }
+}
+
+#[test]
+fn older_snapshot_does_not_replace_the_latest_one() {
+    let mut node = leader_with_learner();
+    write(&mut node);
+    let latest = node.cx.snapshot.clone();
+    node.state.snapshots.keep_own(&mut node.cx, formed().snapshot.unwrap(), &BTreeMap::new());
+    assert_eq!(node.cx.snapshot, latest);
+    assert_eq!(node.poll(), None);
+}
+
+#[test]
+fn node_has_no_image_until_the_driver_takes_the_snapshot_job() {
+    let mut node = leader();
+    catch_up(&mut node);
+    node.request_snapshot();
+    while node.poll().is_some() {}
+    assert!(node.image().is_none());
+    assert!(node.take_job().is_some());
+    assert!(node.image().is_some());
+}
+
+#[test]
+fn snapshot_of_an_unsupported_version_is_joined_but_not_decoded() {
+    let mut cluster_state = ClusterState::default();
+    let activate = ControlEntry::InForce(RulesInForce::new("store", 2)).seal(ClusterTime::default());
+    cluster_state.apply(BIRTH, &activate, |_| unreachable!("it has no command"));
+    let state = cluster_state.snapshot(b"state");
+    let checksum = xxhash_rust::xxh3::xxh3_64(&state);
+    for (versions, is_decoded) in [(1..=1, false), (1..=2, true)] {
+        let mut jobs = Jobs::default();
+        let decoder = Decoder::new(|_, _| Ok(()));
+        jobs.begin_to_join(vec![state.clone()], checksum, Some(decoder), Rules::new("store", versions));
+        assert_eq!(jobs.waiting.take().unwrap().write(), state);
+        assert_eq!(jobs.take_restored().is_some(), is_decoded);
+    }
 }

@@ -34,21 +34,21 @@ impl World {
         cluster.ask(1, Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(create))));
         let (topic, _) = cluster.nodes[&1].metadata().topic_named("orders").unwrap();
         let partition = PartitionId { topic, number: 0 };
-        for _ in 0..6 {
-            let (records, timeout) = (encode(&[Record { key: None, value: "tea".into() }]), TIMEOUT);
-            let ask = PartitionRequest::Produce(Produce {
-                acks: Acks::All,
-                timeout,
-                count: 1,
-                stamp: None,
-                records,
-            });
-            let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
-            assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
-        }
         let mut world = World { cluster, partition };
+        for _ in 0..6 {
+            world.produce(1);
+        }
         world.pass(2);
         world
+    }
+
+    fn produce(&mut self, leader: u64) {
+        let partition = self.partition;
+        let (records, timeout) = (encode(&[Record { key: None, value: "tea".into() }]), TIMEOUT);
+        let ask =
+            PartitionRequest::Produce(Produce { acks: Acks::All, timeout, count: 1, stamp: None, records });
+        let reply = self.cluster.ask(leader, Caller::Client, Request::Ask { partition, epoch: None, ask });
+        assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
     }
 
     /// Damages a batch on a node, and lets a consumer run into it.
@@ -198,4 +198,20 @@ fn only_operators_set_the_rate_of_the_scrub() {
     assert_eq!(refused, Reply::Rejected(Rejection::Forbidden));
     world.cluster.ask(1, Caller::Operator, Request::scrub_rate(5));
     assert_eq!(world.cluster.nodes[&1].health().integrity.scrub_rate, 5);
+}
+
+#[test]
+fn copy_that_reaches_into_the_next_leader_epoch_is_not_part_of_the_log() {
+    let mut world = World::new();
+    drop(world.cluster.stop(1));
+    world.pass(30);
+    let (partition, from) = (world.partition, Offset::new(5));
+    let (_, record) = world.cluster.nodes[&2].metadata().all_partitions().next().unwrap();
+    let leader = record.leader.unwrap().value();
+    world.produce(leader);
+    let last = world.cluster.disk(2).records.read(&Read { partition, from, until: from, bytes: 0 }).remove(0);
+    let replica = world.cluster.nodes[&2].replicas().unwrap().replica(partition).unwrap();
+    assert_eq!(replica.log().durable, Offset::new(7));
+    assert!(is_part_of(&last, replica));
+    assert!(!is_part_of(&Batch { count: 2, ..last }, replica));
 }

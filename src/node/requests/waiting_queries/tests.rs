@@ -1,13 +1,17 @@
 //! Clients that wait for changes at a cluster of one node.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::*;
 use crate::application::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
 use crate::application::state_machine::Context;
+use crate::application::state_machine::stored::{Round, StateGap};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::Cluster;
+use crate::node::tests::{follower, replies, settle};
 use crate::node::{Caller, Input, Reply, Request};
 use crate::{Replicated, Typed};
 
@@ -229,4 +233,35 @@ fn queries_of_a_state_machine_next_to_the_store_wake_only_for_their_keys() {
         world.put("a");
         assert_eq!(woken(&mut world), ["store"]);
     }
+}
+
+fn empty_query() -> super::Query {
+    super::Query { sender: Arc::new(Caller::Client.into()), bytes: Bytes::new(), seen: None }
+}
+
+#[test]
+fn query_counts_once_towards_the_limit_until_it_is_repeated() {
+    let (mut queries, query, limits) = (WaitingQueries::default(), empty_query(), Limits::default());
+    for _ in 0..WAITING_MAX {
+        queries.hold(Instant::ORIGIN, RequestId::new(1), query.clone(), Bytes::new());
+    }
+    queries.release(&[1, 1], LogIndex::new(1));
+    assert!(!queries.has_room(&query, &limits));
+    assert!(queries.take_released().is_some());
+    assert!(queries.has_room(&query, &limits));
+}
+
+#[test]
+fn released_query_is_rejected_while_the_node_fetches_its_state() {
+    let mut node = follower();
+    let (cx, state) = (&mut node.cx, &mut node.state);
+    state.waiting_queries.hold(cx.now, RequestId::new(7), empty_query(), Bytes::new());
+    let mut round = Round::default();
+    round.report.gap = Some(StateGap::Behind);
+    cx.lacks_state = true;
+    state.state_transfer.note_checkpoint(cx);
+    state.state_transfer.begin_round(cx);
+    state.state_transfer.end_round(cx, Some(&round));
+    state.waiting_queries.release(&[1], cx.applied);
+    assert_eq!(replies(settle(&mut node)), [(7, Reply::Rejected(Rejection::Busy))]);
 }
