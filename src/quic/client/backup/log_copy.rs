@@ -31,6 +31,8 @@ const COMMIT_WAIT: Duration = Duration::from_millis(200);
 const PROBES_MAX: u64 = 1024;
 /// Time that the nodes get to repair the first damaged batch of a log.
 const REPAIR_WAIT: Duration = Duration::from_secs(3);
+/// The leader epoch of a new partition.
+const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 /// An offset that no log reaches, and so the upper bound of a log whose end is unknown.
 const UNBOUNDED: Offset = Offset::new(u64::MAX);
 
@@ -155,8 +157,10 @@ impl LogCopy {
         if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
             return Err(CopyError::Damaged);
         }
-        let (mut end, mut epoch) = (left.start.next(), replicas.epoch);
-        while end < left.end.min(left.start.plus(PROBES_MAX)) {
+        let (mut end, limit) = (left.start.next(), left.end.min(left.start.plus(PROBES_MAX)));
+        // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
+        let mut epoch = if limit < left.end { FIRST_EPOCH } else { replicas.epoch };
+        while end < limit {
             match replicas.read(end, 1).await? {
                 ReadOutcome::Damaged => end = end.next(),
                 ReadOutcome::Batches(batches) => {
@@ -333,5 +337,15 @@ mod tests {
         step(&mut copy, 3, &[damaged()]).await.unwrap();
         assert!(copy.is_complete());
         assert_eq!(copy.lost, [at(0)..at(2), at(3)..at(4)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn epochs_do_not_decrease_after_long_damage_at_the_start() {
+        let (mut copy, intact) = (begun(0, PROBES_MAX + 1).await, batch(PROBES_MAX, 1));
+        let answers: Vec<Told> = (0..PROBES_MAX).map(|_| damaged()).collect();
+        let changes = step(&mut copy, 3, &answers).await.unwrap();
+        let What::Append(lost) = &changes[0] else { panic!("{changes:?}") };
+        assert_eq!(lost.end(), intact.first);
+        assert!(lost.epoch <= intact.epoch, "{lost:?}");
     }
 }
