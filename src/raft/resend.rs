@@ -27,7 +27,7 @@
 use core::mem;
 
 use raft::eraftpb::{self, MessageType};
-use raft::{INVALID_INDEX, ProgressState, StateRole};
+use raft::{ProgressState, StateRole};
 
 use super::Raft;
 use super::message::{Body, Message};
@@ -105,7 +105,7 @@ impl Raft {
     fn withhold_entries(&mut self, from: NodeId) -> Option<ProgressState> {
         let first = self.raw.raft.raft_log.first_index();
         let progress = self.progress_of(from)?;
-        let needs_snapshot = progress.next_idx < first || progress.pending_request_snapshot != INVALID_INDEX;
+        let needs_snapshot = progress.next_idx < first;
         let owes_answer = progress.is_paused() && progress.state != ProgressState::Snapshot;
         (owes_answer && !needs_snapshot).then(|| mem::replace(&mut progress.state, ProgressState::Snapshot))
     }
