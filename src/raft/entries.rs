@@ -289,6 +289,25 @@ mod tests {
         assert!(entries.waste.is_empty());
     }
 
+    fn with_indexes(indexes: &[u64]) -> Entries {
+        indexes.iter().map(|&index| eraftpb::Entry { index, ..eraftpb::Entry::default() }).collect()
+    }
+
+    #[test]
+    fn equality_compares_the_entries_that_are_not_removed() {
+        let mut entries = with_indexes(&[1, 2, 3]);
+        entries.forget(1);
+        assert_eq!(entries, with_indexes(&[2, 3]));
+        assert_ne!(entries, with_indexes(&[2, 4]));
+        assert_ne!(entries, with_indexes(&[2]));
+    }
+
+    #[test]
+    fn nothing_fits_before_a_position_beyond_the_end() {
+        let entries = with_indexes(&[1, 2]);
+        assert_eq!([2, 3, CHUNK + 1].map(|end| entries.fitting(end, 2, u64::MAX)), [2, 0, 0]);
+    }
+
     proptest! {
         #[test]
         fn chunked_entries_match_a_vec_and_clones_are_independent(acts in acts()) {

@@ -562,3 +562,6 @@ fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft
 fn into_entry(proposal: Proposal) -> eraftpb::Entry {
     eraftpb::Entry { data: payload::to_field(proposal.command), ..eraftpb::Entry::default() }
 }
+
+#[cfg(test)]
+mod tests;

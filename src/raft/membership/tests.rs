@@ -26,6 +26,12 @@ fn term(term: u64) -> Term {
 }
 
 #[test]
+fn truncated_change_is_not_decoded_as_its_first_steps() {
+    let bytes = steps(&[Step::Promote(id(4)), Step::Remove(id(1))]).encode();
+    assert_eq!(Change::decode(&bytes[..bytes.len() - 1]), None);
+}
+
+#[test]
 fn joining_node_is_a_learner_before_it_votes() {
     let added = group(&[1, 2, 3]).after(&Change::one(Step::AddLearner(id(4))), term(2)).unwrap();
     assert_eq!((added.voters(), added.learners()), (&ids(&[1, 2, 3]), &ids(&[4])));

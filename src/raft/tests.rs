@@ -1,0 +1,161 @@
+//! Rules of a single member in states that a running group rarely reaches.
+
+use super::*;
+
+/// The term in which node 1 becomes the leader.
+const TERM: Term = Term::new(2);
+
+fn node(id: u64) -> NodeId {
+    NodeId::new(id).unwrap()
+}
+
+/// Starts node 1 of three voters, with entries of term 1 up to `last`.
+fn follower(last: u64, commit: LogIndex) -> Raft {
+    let membership = Membership::of_voters([1, 2, 3].map(node));
+    let entry = |index| Entry {
+        at: Position { index: LogIndex::new(index), ..BIRTH },
+        content: Content::Command(Bytes::new()),
+    };
+    let recovered = Recovered {
+        snapshot: Snapshot { at: BIRTH, membership, state: Bytes::new() },
+        hard_state: HardState { term: BIRTH.term, vote: None, commit },
+        entries: (2..=last).map(entry).collect(),
+    };
+    let flow = Flow { appends_in_flight_max: 2, ..Flow::default() };
+    Raft::start(node(1), BootId::new(1), &Timing::default(), flow, Seed::new(1), recovered, Instant::ORIGIN)
+        .unwrap()
+}
+
+/// Returns a leader that has inherited entry 2 and appended entry 3. Neither is committed.
+fn leader() -> Raft {
+    let mut raft = follower(2, BIRTH.index);
+    hand_over(&mut raft);
+    receive(&mut raft, 2, Body::VoteResponse(Verdict { granted: true, commit: BIRTH }));
+    assert_eq!((raft.standing().role, raft.standing().term), (Role::Leader, TERM));
+    drain(&mut raft);
+    raft
+}
+
+/// Lets node 2 transfer its leadership to this node.
+fn hand_over(raft: &mut Raft) {
+    receive(raft, 2, Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() });
+    receive(raft, 2, Body::TimeoutNow);
+}
+
+/// Delivers a message of the current term, which the guard must admit.
+fn receive(raft: &mut Raft, from: u64, body: Body) {
+    let message = Message { to: node(1), term: raft.standing().term, body };
+    raft.handle(Instant::ORIGIN, Input::Message { from: node(from), message });
+    assert_eq!(raft.refusals(), &BTreeMap::new());
+}
+
+/// Returns all outputs but the writes, which complete at once.
+fn drain(raft: &mut Raft) -> Vec<Output> {
+    let mut outputs = Vec::new();
+    while let Some(output) = raft.poll() {
+        if let Output::Persist(write) = output {
+            raft.handle(Instant::ORIGIN, Input::Persisted(write.number));
+        } else {
+            outputs.push(output);
+        }
+    }
+    raft.assert_invariants();
+    outputs
+}
+
+/// Returns a leader that has compacted its log up to entry 6, while entries 4 and 5 are in flight to node 3.
+fn compacted_leader() -> Raft {
+    let mut raft = leader();
+    let accepted = |index| Body::AppendAccepted { index: LogIndex::new(index), commit: BIRTH.index };
+    receive(&mut raft, 3, accepted(3));
+    for index in 4..=6 {
+        raft.handle(Instant::ORIGIN, Input::Note(Bytes::from_static(b"command")));
+        receive(&mut raft, 2, accepted(index));
+        drain(&mut raft);
+    }
+    raft.handle(Instant::ORIGIN, Input::Applied(LogIndex::new(6)));
+    let (at, membership) = (raft.applied_position(), raft.membership().clone());
+    raft.handle(Instant::ORIGIN, Input::Compact { at, membership, retained: 0 });
+    drain(&mut raft);
+    assert_eq!(raft.raw.raft.prs().get(3).unwrap().next_idx, 6);
+    raft
+}
+
+fn rejection_after_entry_4() -> Body {
+    let hint = Position { index: LogIndex::new(3), term: TERM };
+    Body::AppendRejected { index: LogIndex::new(4), hint, commit: BIRTH.index }
+}
+
+#[test]
+fn only_a_leader_restores_a_commit_index_and_only_at_an_inherited_entry() {
+    for (is_leader, index, commit) in [(true, 2, 2), (true, 3, 1), (true, 4, 1), (false, 2, 1)] {
+        let mut raft = leader();
+        if !is_leader {
+            raft.handle(Instant::ORIGIN, Input::StepDown);
+        }
+        raft.restore_commit(LogIndex::new(index));
+        assert_eq!(raft.indexes().commit.value(), commit, "leader: {is_leader}, index {index}");
+    }
+}
+
+#[test]
+fn follower_with_a_long_backlog_ignores_a_leadership_transfer() {
+    for (backlog, role) in [(1, Role::Candidate), (SUCCESSOR_BACKLOG_MAX + 1, Role::Follower)] {
+        let mut raft = follower(1 + backlog, LogIndex::new(1 + backlog));
+        hand_over(&mut raft);
+        assert_eq!(raft.standing().role, role);
+    }
+}
+
+#[test]
+fn rejection_of_compacted_entries_starts_a_snapshot_and_sets_no_fence() {
+    let mut raft = compacted_leader();
+    receive(&mut raft, 3, rejection_after_entry_4());
+    assert_eq!(drain(&mut raft), [Output::SendSnapshot { to: node(3) }]);
+    assert_eq!(raft.fences, BTreeMap::new());
+}
+
+#[test]
+fn snapshot_is_postponed_until_the_term_is_durable() {
+    let mut raft = compacted_leader();
+    // The next write that completes makes the term durable.
+    raft.unsettled = Some(ReadyNumber::default());
+    receive(&mut raft, 3, rejection_after_entry_4());
+    assert_eq!(drain(&mut raft), []);
+    receive(&mut raft, 3, Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });
+    assert_eq!(drain(&mut raft), [Output::SendSnapshot { to: node(3) }]);
+}
+
+#[test]
+fn follower_never_repeats_a_fence() {
+    let mut raft = follower(2, BIRTH.index);
+    raft.fences.insert(node(3), LogIndex::new(2));
+    receive(&mut raft, 3, Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });
+    assert_eq!(drain(&mut raft), []);
+    assert_eq!(raft.fences, BTreeMap::new());
+}
+
+#[test]
+fn read_is_not_confirmed_before_the_leader_has_committed_in_its_term() {
+    let mut raft = leader();
+    raft.handle(Instant::ORIGIN, Input::ReadIndex(7));
+    let (context, index) = ([1, 1, 7].map(u64::to_le_bytes).concat(), LogIndex::new(3));
+    assert_eq!(raft.reads.confirm(&context, BIRTH.index), None);
+    receive(&mut raft, 2, Body::AppendAccepted { index, commit: BIRTH.index });
+    drain(&mut raft);
+    assert_eq!(raft.reads.confirm(&context, index), Some(Output::ReadAt { round: 7, index }));
+}
+
+#[test]
+fn only_appends_and_heartbeats_count_as_messages_of_a_leader() {
+    let (commit, context) = (BIRTH.index, Bytes::new());
+    let bodies = [
+        Body::Append { previous: BIRTH, commit, entries: Vec::new() },
+        Body::Heartbeat { commit, context: context.clone() },
+        Body::HeartbeatResponse { commit, context },
+    ];
+    assert_eq!(
+        bodies.map(|body| is_well_formed(&Message { to: node(1), term: TERM, body })),
+        [true, true, false]
+    );
+}
