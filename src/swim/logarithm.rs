@@ -67,4 +67,11 @@ mod tests {
     fn digits_is_the_ceiling_of_the_logarithm_of_one_more() {
         assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(digits), [0, 1, 1, 2, 2, 3, 4, 5]);
     }
+
+    #[test]
+    fn number_that_is_wider_than_the_mantissa_keeps_its_fraction() {
+        for shift in [28, 29, 60] {
+            assert_eq!(log2(10 << shift), log2(10) + shift * ONE);
+        }
+    }
 }

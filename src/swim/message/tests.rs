@@ -142,3 +142,10 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn update_that_overflows_its_length_byte_is_not_written() {
+    let mut writer = Writer::begin(Vec::new(), 1160, &header(Kind::Gossip), Body::Empty);
+    assert!(!writer.push(&Update::Alive { record: record(9, "10.0.0.9:1", 1), metadata: Some(&[7; 256]) }));
+    assert_eq!(writer.finish(), written(Kind::Gossip, Body::Empty, &[]));
+}

@@ -574,3 +574,48 @@ fn unlimited_durations_do_not_overflow() {
         assert_eq!(swim.size(), if timing == forever { 3 } else { 1 });
     }
 }
+
+#[test]
+fn pong_of_another_member_does_not_end_a_probe() {
+    let mut swim = member(2);
+    pass(&mut swim, 1_000);
+    let sequence = swim.probing.current.as_ref().unwrap().sequence;
+    for (from, saved) in [(3, 0), (2, 1)] {
+        swim.ponged(node(from), sequence);
+        assert_eq!(swim.stats().probes_saved, saved);
+    }
+}
+
+#[test]
+fn probe_of_a_forgotten_member_ends_without_a_suspicion_if_its_address_is_reused() {
+    let mut swim = member(2);
+    pass(&mut swim, 1_000);
+    let probe = swim.probing.current.as_mut().unwrap();
+    probe.id = node(9);
+    let (successor, sequence) = (probe.to, probe.sequence);
+    swim.met_another_member(successor, sequence);
+    assert!(swim.probing.current.is_none());
+    assert_eq!([state(&swim, 2), state(&swim, 9)], [Some(State::Alive), None]);
+}
+
+#[test]
+fn comparison_that_cannot_send_its_exchange_frees_only_its_own_slot() {
+    let mut swim = member(3);
+    let [peer, other] = [2, 3].map(|id| swim.target_of(node(id)).unwrap());
+    swim.compare_tables(peer);
+    while swim.ask(other, state::Purpose::Ping { sequence: 0 }, Question::Ping) {}
+    for (from, under_way) in [(other, 1), (peer, 0)] {
+        swim.differ(from, (0..=u8::MAX).collect(), Vec::new());
+        assert_eq!(swim.syncing.under_way.len(), under_way);
+    }
+}
+
+#[test]
+fn exchange_ends_with_the_bucket_that_reaches_its_limit() {
+    let mut swim = member(21_000);
+    swim.differ(swim.target_of(node(2)).unwrap(), (0..=u8::MAX).collect(), Vec::new());
+    let Some(Output::Ask { question: Question::Exchange { cards, .. }, .. }) = swim.poll() else {
+        panic!("the member sends no exchange");
+    };
+    assert!((20_000..20_200).contains(&cards.len()), "{} records", cards.len());
+}

@@ -51,3 +51,16 @@ fn late_response_from_suspect_extends_mass_suspicion() {
     pass(&mut swim, LONGEST + 7_000);
     assert_eq!(states(&swim, 3..12), [State::Dead; 9], "but once");
 }
+
+#[test]
+fn majority_of_a_small_zone_begins_a_mass_suspicion() {
+    for (zone_size, is_unreachable) in [(7, true), (8, false)] {
+        let mut swim = member(100);
+        for id in 101..101 + zone_size {
+            swim.introduce(&Record { zone: 1, ..record(id, 0) });
+        }
+        let suspect = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(2) };
+        let told = events(&hears(&mut swim, 10, 2, &[101, 102, 103, 104].map(suspect)));
+        assert_eq!(told.contains(&Event::ZoneUnreachable(1)), is_unreachable, "four of {zone_size}");
+    }
+}
