@@ -427,6 +427,7 @@ mod tests {
     use super::*;
     use crate::base::id::{Term, Token};
     use crate::cluster_state::directory::Listing;
+    use crate::cluster_state::lineage::{Generation, Origin};
     use crate::cluster_state::session::seal_listing;
     use crate::raft::Step;
 
@@ -527,5 +528,22 @@ mod tests {
         let refusal = Refusal::NodeLacksFeatures { node, features: 0, level: 2 };
         assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer == Err(refusal)));
         assert_eq!(ledger.metadata().feature_level(), 1);
+    }
+
+    #[test]
+    fn cluster_with_a_new_id_does_not_search_for_the_members_of_the_original() {
+        let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let [original, copy] = [7, 8].map(ClusterId::new);
+        for (new_id, id, searched) in [(None, original, 1), (Some(copy), copy, 0)] {
+            let descent = Some(Descent::gained_at(LogIndex::new(2)));
+            let mut state = ClusterState { id: Some(original), descent, ..ClusterState::default() };
+            let listing = Listing { address: "node2:1".parse().unwrap(), token: Token::new(7), votes: true };
+            state.directory.list(lost, listing);
+            let (after, members) = (Generation::default(), vec![survivor, lost]);
+            let succession = Succession { origin: Origin::Restore, new_id, after, members };
+            state.succeed(LogIndex::new(9), survivor, &succession, 0);
+            assert_eq!(state.id(), Some(id));
+            assert_eq!(state.loss().unwrap().searched_by(survivor, state.time()).count(), searched);
+        }
     }
 }

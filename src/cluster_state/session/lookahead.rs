@@ -56,3 +56,19 @@ impl Lookahead {
         command.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookahead_with_too_many_sessions_restarts_at_the_applied_index() {
+        let [applied, last] = [5, 9].map(LogIndex::new);
+        let ends = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
+        let mut lookahead = Lookahead { last, ends, ..Lookahead::default() };
+        assert_eq!(lookahead.resume(applied), last);
+        lookahead.ends.insert(LogIndex::new(0), None);
+        assert_eq!(lookahead.resume(applied), applied);
+        assert!(lookahead.ends.is_empty());
+    }
+}
