@@ -198,4 +198,18 @@ mod tests {
         history.trim();
         assert_eq!(history.keys_after(LogIndex::new(10)), Some(vec![Bytes::from("large")]));
     }
+
+    #[test]
+    fn index_beyond_the_log_is_not_reported_as_compacted() {
+        let error = Compacted { after: LogIndex::new(9), kept: LogIndex::new(5) }.to_string();
+        assert!(error.starts_with("index 9 is not from this cluster, whose log ends at 5;"), "{error}");
+    }
+
+    #[test]
+    fn trimming_ends_even_if_a_snapshot_overstates_the_size() {
+        let mut history = History::<u64> { bytes: usize::MAX, ..History::begin(LogIndex::new(5)) };
+        history.trim();
+        history.trim_to(0, |change| panic!("{change:?} was never recorded"));
+        assert_eq!(history.kept(), LogIndex::new(5));
+    }
 }

@@ -106,6 +106,14 @@ fn set_if(expected: Option<&'static str>, value: &'static str) -> Command {
 }
 
 #[test]
+fn deleting_a_missing_key_records_no_change() {
+    let mut map = KeyValue::default();
+    map.track(LogIndex::new(1));
+    assert_eq!(map.set(Bytes::from_static(b"missing"), None), None);
+    assert_eq!(map.tracked.as_ref().unwrap().history.len(), 0);
+}
+
+#[test]
 fn compare_and_set_changes_only_the_expected_value() {
     let mut log = Log::default();
     assert_eq!(log.run(&set_if(Some("a"), "b")), Answer::Conflict(None));

@@ -258,3 +258,18 @@ fn round_trip_reports_values_under_the_wrong_keys_of_a_hash_map() {
     let state = Columns { rates: (0..50).map(|key| (key, (None, key.to_string()))).collect() };
     assert!(round_trip::check::<Columns>(1, &state.save(1)).unwrap_err().0.contains("a different value"));
 }
+
+#[test]
+fn output_of_a_failed_serialization_is_neither_hashed_nor_taken_for_cbor() {
+    struct FailsAtTheEnd;
+
+    impl Serialize for FailsAtTheEnd {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.serialize_u8(7)?;
+            Err(serde::ser::Error::custom("unsupported"))
+        }
+    }
+
+    assert!(digest::of_fields(&FailsAtTheEnd).is_empty());
+    assert!(!format::is_cbor_of(&FailsAtTheEnd, &SnapshotFormat::Cbor.encode(&7_u8)));
+}

@@ -1,13 +1,20 @@
 //! Transfers between two databases, without a node.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::messages::{FileId, FilePiece, Fragment, Piece};
+use super::directory::Directory;
+use super::journal::{Phase, length_of};
+use super::messages::{FileId, FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
+use super::source::ReadPlan;
+use super::spool::{COPY, Content, Spool};
 use super::*;
 use crate::base::id::NodeId;
+use crate::base::primitives::to_usize;
 
 /// Keeps each command as a row, with the version that has applied it, or 0 if the binary lacks that.
 #[derive(Clone)]
@@ -63,6 +70,65 @@ impl View for Table {
 
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
         Ok(self.journal.range(from..).next().map(|(number, record)| (*number, record.clone())))
+    }
+
+    fn file_length(&self) -> DatabaseResult<u64> {
+        Ok(FILE.length)
+    }
+}
+
+const FILE: FileId = FileId { id: 1, length: 1000, piece_bytes: 4 };
+
+/// A directory in memory. If its free space is known, that is zero from the second measurement on.
+#[derive(Default)]
+struct Disk {
+    files: RefCell<BTreeMap<String, Vec<u8>>>,
+    free: Cell<Option<u64>>,
+}
+
+impl Disk {
+    fn with_free(bytes: u64) -> Box<Disk> {
+        Box::new(Disk { free: Cell::new(Some(bytes)), ..Disk::default() })
+    }
+}
+
+impl Directory for Disk {
+    fn free_bytes(&self) -> Option<u64> {
+        self.free.replace(self.free.get().and(Some(0)))
+    }
+
+    fn length(&self, name: &str) -> io::Result<Option<u64>> {
+        Ok(self.files.borrow().get(name).map(|file| length_of(file)))
+    }
+
+    fn create(&self, name: &str) -> io::Result<()> {
+        self.files.borrow_mut().insert(name.to_owned(), Vec::new());
+        Ok(())
+    }
+
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        Ok(self.files.borrow()[name][to_usize(offset)..][..length].to_vec())
+    }
+
+    fn write(&self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        assert_eq!(self.length(name)?, Some(offset), "files are only appended to");
+        self.files.borrow_mut().get_mut(name).unwrap().extend(bytes);
+        Ok(())
+    }
+
+    fn sync(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let file = self.files.borrow_mut().remove(from).unwrap();
+        self.files.borrow_mut().insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.files.borrow_mut().remove(name);
+        Ok(())
     }
 }
 
@@ -240,4 +306,189 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         maintain(Some((to, source.handle.serve(service, &maintain(None).request).unwrap())));
         assert_eq!(receiver.handle.lock().is_anchored(), version.is_some());
     }
+}
+
+/// A revision that is ahead of every database in these tests.
+const LATER: Revision = Revision { calls: 9, chain: 9, index: LogIndex::new(10) };
+
+/// Returns a state machine with one command and a directory, whose snapshot is at [`LATER`].
+fn behind() -> Stored {
+    let stored = after(1..=1, &[b"first"]);
+    stored.handle.sync().unwrap();
+    stored.handle.lock().space.directory = Some(Box::<Disk>::default());
+    stored.handle.lock().move_to(LATER, 1);
+    stored
+}
+
+fn receive(engine: &mut Engine, piece: &Piece) -> bool {
+    let bytes = Bytes::from(seal(piece));
+    let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
+    engine.receive(NodeId::new(1).unwrap(), &message).unwrap()
+}
+
+fn one_row(after: Option<&'static str>, is_last: bool) -> RowsPiece {
+    RowsPiece {
+        of: LATER,
+        after: after.map(Bytes::from),
+        rows: vec![("key".into(), "value".into())],
+        is_last,
+    }
+}
+
+#[test]
+fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
+    let stored = after(1..=1, &[]);
+    stored.handle.lock().move_to(LATER, 1);
+    stored.handle.with(Engine::write_anchor).unwrap();
+    assert_eq!(stored.handle.gap_of_survivor(LATER.index), Ok(Some(StateGap::Empty)));
+}
+
+#[test]
+fn survivor_adopts_rows_whose_last_call_is_not_in_the_journal() {
+    let stored = after(1..=1, &[]);
+    stored.handle.lock().move_to(Revision { calls: 20, ..LATER }, 1);
+    assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(None, true))));
+    assert_eq!(stored.handle.begin_recovery(LATER.index, LATER.index), Ok(None));
+    assert_eq!(stored.handle.adopt_rows(&Context::new(LATER.index, 1)), Ok(Some(LATER.index)));
+    assert_eq!(stored.query(b"key"), "value");
+}
+
+#[test]
+fn journal_of_an_incomplete_copy_does_not_lead_to_its_head() {
+    for is_last in [false, true] {
+        let stored = after(1..=1, &[]);
+        let mut engine = stored.handle.lock();
+        assert!(receive(&mut engine, &Piece::Rows(one_row(None, is_last))));
+        let view = engine.view().unwrap();
+        assert_eq!(journal::leads_to_head(&**view, &engine.stamp, LATER).unwrap(), is_last);
+    }
+}
+
+#[test]
+fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
+    let stored = behind().reserve_bytes(1024);
+    let mut engine = stored.handle.lock();
+    engine.space.directory = Some(Disk::with_free(2048));
+    let call = |index| Call::new(&Context::new(LogIndex::new(index), 1), Kind::Command(vec![7; 100].into()));
+    let piece = Piece::Calls { after: engine.stamp.head, calls: (3..=5).map(call).collect() };
+    assert!(receive(&mut engine, &piece));
+    assert_eq!(engine.stamp.head.index, LogIndex::new(3));
+}
+
+#[test]
+fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
+    for (is_last, missing_bytes) in [(false, Some(1)), (true, None)] {
+        let stored = behind();
+        let mut engine = stored.handle.lock();
+        engine.fetch.missing_bytes = Some(1);
+        engine.fetch.stopped_at = 1000;
+        assert!(receive(&mut engine, &Piece::Rows(one_row(None, is_last))));
+        assert_eq!(engine.fetch.missing_bytes, missing_bytes);
+    }
+}
+
+#[test]
+fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
+    let stored = behind().reserve_bytes(0);
+    let mut engine = stored.handle.lock();
+    engine.space.directory = Some(Disk::with_free(0));
+    let _reader = engine.view().unwrap();
+    let piece = FilePiece { of: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
+    assert!(!engine.receive_file(NodeId::new(1), &piece).unwrap());
+    assert!(engine.fetch.spool.is_none());
+    assert_eq!((engine.stamp.head.calls, engine.fetch.missing_bytes), (1, None));
+}
+
+#[test]
+fn spool_that_lacks_its_first_rows_is_discarded_and_the_state_stays() {
+    let stored = behind();
+    let mut engine = stored.handle.lock();
+    let directory = engine.space.directory().unwrap();
+    let mut spool = Spool::create(directory, LATER, 1, None, Content::Rows(None)).unwrap();
+    spool.append_rows(directory, &one_row(Some("earlier"), false)).unwrap();
+    spool.verify(directory).unwrap();
+    spool.completed_for = Some(LATER);
+    engine.fetch.spool = Some(spool);
+    assert!(engine.install_piece().unwrap());
+    assert!(!engine.is_installing());
+    assert_eq!((engine.stamp.head.calls, &engine.stamp.phase), (1, &Phase::Whole));
+}
+
+#[test]
+fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
+    let earlier = Revision { calls: 8, ..LATER };
+    for (content, snapshot, is_anchored, is_resumed) in [
+        (Content::Rows(None), earlier, true, true),
+        (Content::Rows(None), earlier, false, false),
+        (Content::File(FILE), LATER, false, false),
+    ] {
+        let stored = behind();
+        let mut engine = stored.handle.lock();
+        if is_anchored {
+            engine.write_anchor().unwrap();
+        }
+        let directory = engine.space.directory().unwrap();
+        let mut spool = Spool::create(directory, snapshot, 2, None, content).unwrap();
+        spool.completed_for = Some(snapshot);
+        spool.save(directory).unwrap();
+        engine.resume_spool().unwrap();
+        assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
+        assert_eq!(engine.space.directory().unwrap().length(COPY).unwrap().is_some(), is_resumed);
+        assert_eq!((engine.is_anchored(), engine.version), (is_anchored, Some(1)), "nothing was installed");
+    }
+}
+
+/// Returns whether a source answers with rows.
+fn offers_rows(source: &Stored, have: ReceiverState, needs: u64, is_latest: bool) -> bool {
+    let service = Service { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
+    let request = Request { have, needs, lowest_version: 1, offset: 0, method: None };
+    matches!(source.handle.read(|engine| engine.plan(service, &request)).unwrap(), ReadPlan::Rows { .. })
+}
+
+#[test]
+fn only_the_latest_source_replaces_a_state_that_is_ahead_of_it() {
+    for is_latest in [false, true] {
+        assert_eq!(
+            offers_rows(&after(1..=1, &[b"first"]), ReceiverState::Whole(LATER), 1, is_latest),
+            is_latest
+        );
+    }
+}
+
+#[test]
+fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
+    let source = after(1..=1, &[b"first"]);
+    let head = source.handle.lock().stamp.head;
+    let continues = |of| offers_rows(&source, ReceiverState::Rows(of, Some("a".into())), LATER.calls, false);
+    assert_eq!([LATER, head].map(continues), [false, true]);
+}
+
+#[test]
+fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
+    let source = behind();
+    let service = Service { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
+    let request = after(1..=1, &[]).handle.lock().request(Some(StateGap::Empty), 1);
+    source.handle.serve(service, &request).unwrap();
+    assert!(source.handle.lock().receivers.is_empty());
+}
+
+#[test]
+#[cfg(feature = "driver-core")]
+fn data_directory_does_not_replace_the_directory_that_the_application_has_named() {
+    let stored = after(1..=1, &[]);
+    stored.handle.set_directory(Disk::with_free(1), true);
+    stored.handle.set_directory(Disk::with_free(2), false);
+    assert_eq!(stored.handle.lock().space.directory().unwrap().free_bytes(), Some(1));
+}
+
+#[test]
+#[cfg(feature = "knobs")]
+fn closed_database_can_neither_keep_its_state_nor_be_tampered_with() {
+    let stored = after(1..=1, &[b"first"]);
+    stored.handle.lock().space.directory = Some(Box::<Disk>::default());
+    stored.handle.lock().is_trusted = true;
+    let inspect = || [stored.can_keep_state(), stored.tamper(&Context::new(LATER.index, 1), b"other")];
+    assert_eq!(inspect(), [true; 2]);
+    stored.handle.lock().close();
+    assert_eq!(inspect(), [false; 2]);
 }
