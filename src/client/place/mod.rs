@@ -180,6 +180,8 @@ enum State {
     },
     /// The place is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
     Departs {
+        /// Part of the queue that may still contain participants of its round.
+        rest: kv::Range,
         watch: Option<WatchPosition>,
         waits: bool,
     },
@@ -255,7 +257,9 @@ impl Place {
     ///
     /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
     pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
-        self.state = if self.last.is_some() { State::Departs { watch: None, waits } } else { State::Gone };
+        let rest = kv::Range::prefix(self.prefix.clone());
+        self.state =
+            if self.last.is_some() { State::Departs { rest, watch: None, waits } } else { State::Gone };
         let was_there = matches!(
             done.outcomes.first(),
             Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
@@ -314,9 +318,7 @@ impl Place {
             State::Reads(scan) => Some(Query::Scan(scan.clone())),
             State::Waits { watch, .. } | State::Departs { watch: Some(watch), .. } => Some(watch.query()),
             State::ReadsOpened(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.opened.clone())))),
-            State::Departs { watch: None, .. } => {
-                Some(Query::Scan(Scan::of(kv::Range::prefix(self.prefix.clone()))))
-            }
+            State::Departs { rest, watch: None, .. } => Some(Query::Scan(Scan::of(rest.clone()))),
             State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => None,
         }
     }
@@ -375,11 +377,14 @@ impl Place {
                 }
                 *watch = None;
             }
-            State::Departs { watch, waits } => {
+            State::Departs { rest, watch, waits } => {
                 let page = decode::<Page>(answer)?;
                 let stays = |(_, entry): &(Bytes, Entry)| is_place(entry) && Some(entry.created) <= self.last;
-                if !page.entries.iter().any(stays) && page.next.is_none() {
-                    self.state = State::Clears;
+                if !page.entries.iter().any(stays) {
+                    match page.next {
+                        Some(next) => *rest = rest.clone().starting_at(next),
+                        None => self.state = State::Clears,
+                    }
                 } else if *waits {
                     *watch = Some(WatchPosition::new(kv::Range::prefix(self.prefix.clone()), page.at));
                 } else {

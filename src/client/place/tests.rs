@@ -262,3 +262,39 @@ fn waiter_that_is_deleted_together_with_the_holder_gets_no_permit() {
     let answer = map.map.query(&waiter.query().unwrap().encode());
     assert_eq!(waiter.answered(LogIndex::new(map.last), &answer), Err(ClientError::LeaseLost));
 }
+
+#[test]
+fn entry_is_not_removed_before_its_participant_leaves() {
+    assert_eq!(map().enter(Rule::First, 0).removal(&numbers()), None);
+}
+
+#[test]
+fn barrier_rounds_are_independent() {
+    let mut map = map();
+    map.execute(&Transaction::new().then(Operation::put(Queue::Lock.prefix("a") + "copy", ALONE)));
+    let [mut first, mut second] = [0, 1].map(|number| map.enter(Rule::Participants(2), number));
+    assert!(map.continues(&mut first) && map.continues(&mut second));
+    map.remove(&mut first);
+    map.remove(&mut second);
+    let mut next = map.enter(Rule::Participants(2), 2);
+    assert_eq!(notes(&map), 1);
+    assert!(!map.continues(&mut next), "the barrier was open only for the earlier round");
+    assert!(map.continues(&mut first), "neither the next round nor a key without a session delays it");
+}
+
+#[test]
+fn participant_leaves_a_barrier_whose_next_round_exceeds_a_page() {
+    let mut map = map();
+    // Their keys sort after those of the next round.
+    let [mut first, mut second] = [8, 9].map(|number| map.enter(Rule::Participants(2), number));
+    assert!(map.continues(&mut first) && map.continues(&mut second));
+    map.remove(&mut first);
+    for number in 0..5 {
+        let next = Place::new(Queue::Lock, "a", Rule::Participants(6), LogIndex::new(1), number);
+        map.execute(&next.entry(Some(vec![0; kv::SCANNED_BYTES_MAX / 4].into())));
+    }
+    assert!(!map.continues(&mut first), "a participant of its round is on the second page");
+    map.remove(&mut second);
+    assert!(map.continues(&mut first), "its whole round has left");
+    assert_eq!(notes(&map), 0);
+}
