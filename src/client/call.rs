@@ -591,4 +591,12 @@ mod tests {
         assert_eq!(rejected(&mut call, &mut nodes, 3, Rejection::Unconfirmed), Next::Pause);
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(2)));
     }
+
+    #[test]
+    fn redirect_does_not_revive_a_command_with_an_unknown_outcome() {
+        let (mut call, mut nodes) = (command(), nodes());
+        call.answered(NOW, &name(1), Ok(Reply::Unknown), &mut nodes);
+        let next = rejected(&mut call, &mut nodes, 1, hint(2));
+        assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))), "{next:?}");
+    }
 }

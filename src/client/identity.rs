@@ -84,3 +84,17 @@ impl Lane {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_beyond_the_last_lane_gets_an_unrelated_producer_id() {
+        let mut identity = Identity::new(Seed::new(1).stream("producers", 0));
+        let busy: Vec<ProducerId> = (0..LANES).map(|_| identity.begin(1, true).stamp().producer).collect();
+        let surplus = identity.begin(1, true);
+        assert!(matches!(surplus, Lane::Unfenced(_)));
+        assert!(!busy.contains(&surplus.stamp().producer));
+    }
+}

@@ -124,3 +124,25 @@ fn queued_questions_fail_if_the_node_is_unreachable() {
     assert_eq!(outcomes, vec![(None, Err(failure)); 3]);
     assert!(sent(&mut channel).is_empty());
 }
+
+#[test]
+fn small_exchanges_of_a_producer_are_limited_in_number() {
+    let mut channel = channel(Direction::Write, 0, &PartitionRequest::Offsets);
+    let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number: 0 }, LeaderEpoch::new(1));
+    let mut in_flight = Vec::new();
+    for _ in 0..=WRITES_MAX {
+        let question = Question::Plain(PartitionRequest::Offsets);
+        channel.submit(Addressed { partition, epoch, question }, None);
+        in_flight.extend(sent(&mut channel));
+    }
+    assert_eq!(in_flight.len(), WRITES_MAX);
+    channel.answered(NOW, in_flight[0], Ok(empty(1)));
+    assert_eq!(sent(&mut channel).len(), 1);
+}
+
+#[test]
+fn opaque_batch_is_never_shortened() {
+    let mut payload = Payload::Opaque(OpaqueBatch::new(3, 3, vec![0; 10]));
+    payload.keep_last(1);
+    assert_eq!((payload.count(), payload.bytes()), (3, 10));
+}

@@ -572,3 +572,20 @@ impl<T> Entry<T> {
         Batch { first, epoch, count, stamp, time, records }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_with_a_batch_entirely_before_its_start_is_not_whole() {
+        for (start, is_whole) in [(1, true), (2, false)] {
+            let mut log = Log { end: Offset::new(4), ..Log::new(Offset::new(start)) };
+            for first in [0, 2].map(Offset::new) {
+                let (epoch, time) = (LeaderEpoch::new(1), WallSeconds::UNKNOWN);
+                log.place(Entry { first, epoch, count: 2, stamp: None, time, length: 1, records: () });
+            }
+            assert_eq!(log.is_whole(), is_whole, "from {start}");
+        }
+    }
+}

@@ -409,4 +409,12 @@ mod tests {
         assert_eq!(schedule.stale, [partition(0), partition(1)]);
         assert!(schedule.is_finished());
     }
+
+    #[test]
+    fn plan_with_a_waiting_change_is_not_finished() {
+        let (replicas, limits) = (ids(&[1, 2]), Limits { per_node: 1, total: 0 });
+        let schedule = next(&[change(0, &[1, 2], &[1, 3])], |_| Some(current_state(&replicas)), limits);
+        assert_eq!(schedule, Schedule { waiting: 1, ..Schedule::default() });
+        assert!(!schedule.is_finished());
+    }
 }

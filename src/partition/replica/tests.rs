@@ -653,3 +653,16 @@ fn follower_keeps_a_record_to_compare_with_an_uncleanly_elected_leader() {
     assert_eq!(follower.trim(offset(10)), offset(0));
     assert_eq!(follower.trim(offset(9)), offset(9));
 }
+
+#[test]
+fn retry_with_leader_acks_waits_only_for_the_disk_of_the_leader() {
+    let mut leader = World::new().replica(1, &[]);
+    produce(&mut leader, 1, Acks::None);
+    let written = producers::Written { sequence: 0, first: offset(0), count: 1 };
+    leader.produced_before(RequestId::new(2), Acks::Leader, at(60_000), written);
+    assert_eq!(replies(&mut leader), []);
+    sync(&mut leader);
+    leader.produced_before(RequestId::new(3), Acks::Leader, at(60_000), written);
+    leader.produced_before(RequestId::new(4), Acks::All, at(60_000), written);
+    assert_eq!(replies(&mut leader), [(2, Ok(offset(0))), (3, Ok(offset(0)))]);
+}

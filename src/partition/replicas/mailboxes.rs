@@ -381,4 +381,20 @@ mod tests {
         mailboxes.release(asked, 1000);
         assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 2));
     }
+
+    #[test]
+    fn disk_read_for_a_dropped_mailbox_does_not_affect_its_successor() {
+        let mut mailboxes = Mailboxes::default();
+        assert!(admits(&mut mailboxes, 7, 1));
+        let request = mailboxes.open(7, 0, &question());
+        let asked = mailboxes.asked(request).unwrap();
+        mailboxes.reserve(asked, 1000);
+        mailboxes.abandon();
+        assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed()), (None, false));
+        assert!(admits(&mut mailboxes, 7, 0));
+        for change in [Mailboxes::release, Mailboxes::reserve] {
+            change(&mut mailboxes, asked, 1000);
+            assert_eq!(mailboxes.of[&7].reserved, 0);
+        }
+    }
 }

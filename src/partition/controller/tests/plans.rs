@@ -394,3 +394,47 @@ fn assert_completes_after_election(is_draining: bool) {
     world.pass(SECOND * 30);
     assert_eq!(world.holds(2), 0);
 }
+
+#[test]
+fn completion_is_not_proposed_for_a_target_below_min_isr() {
+    let mut world = World::new(3, 0);
+    let spec = TopicSpec::for_test("t", 2, 1);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2)]] }).unwrap();
+    for node in [2, 1] {
+        world.die(node);
+        world.pass(SECOND * 15);
+    }
+    let (partition, record) = world.partitions().remove(0);
+    world
+        .execute(Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1)] })
+        .unwrap();
+    let (topic, version) = (partition.topic, world.metadata.topic(partition.topic).unwrap().version);
+    let raise =
+        Command::ConfigureTopic { topic, version, min_in_sync: Some(2), recovery: None, retention: None };
+    world.execute(raise).unwrap();
+    world.restart(1);
+    world.pass(SECOND * 30);
+    assert_eq!((world.leads(1), world.holds(2)), (1, 1));
+    assert_eq!(world.count(|command| matches!(command, Command::StartReassignment { .. })), 1);
+}
+
+#[test]
+fn rejected_redirection_is_not_retried() {
+    let mut world = World::new(6, 0);
+    world.copies = false;
+    let spec = TopicSpec::for_test("moves", 2, 2);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2)]] }).unwrap();
+    let (partition, record) = world.partitions().remove(0);
+    let from = vec![id(2), id(3)];
+    world
+        .execute(Command::StartReassignment { partition, epoch: record.epoch, target: from.clone() })
+        .unwrap();
+    world.die(2);
+    world.pass(SECOND * 10);
+    world.log.clear();
+    // The target is below the minimum ISR size.
+    submit(&mut world, vec![Change { partition, from, to: vec![id(1)] }]);
+    world.pass(SECOND * 90);
+    assert_eq!(world.count(|command| matches!(command, Command::StartReassignment { .. })), 1);
+    assert_eq!(world.metadata.plan(), None);
+}

@@ -63,6 +63,8 @@ fn restarted_leader_deletes_committed_records_before_it_knows_the_end() {
     world.sleep(2000);
     assert!(matches!(world.delete(4, 4), Some(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
     assert_eq!(world.starts()[0], 4);
+    assert_eq!(world.delete(7, 1), Some(Err(PartitionRequestError::NotAvailable)));
+    assert_eq!(world.starts()[0], 4, "the last record may not be committed");
 }
 
 #[test]

@@ -106,3 +106,15 @@ fn deletion_keeps_the_batch_of_its_offset_and_waits_for_the_followers() {
     );
     assert!(world.hosts.values().all(|host| host.replicas.iter().all(|(_, it)| it.log().start.value() == 2)));
 }
+
+#[test]
+fn queued_read_expires_after_its_mailbox_is_dropped() {
+    let mut world = World::with_batches();
+    world.exchange(1, vec![Question::Plain(PartitionRequest::Consume(consume(0, 10))); 2]);
+    world.run();
+    let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+    leader.handle_timeout(world.now + Duration::from_secs(30));
+    assert_eq!((leader.mailboxes.deadline(), leader.mailboxes.questions()), (None, 1));
+    leader.handle_timeout(world.now + Duration::from_secs(60));
+    assert_eq!((leader.patience.len(), leader.mailboxes.questions()), (0, 0));
+}

@@ -3,7 +3,8 @@
 use core::time::Duration;
 
 use super::*;
-use crate::partition::log::Read;
+use crate::base::flow;
+use crate::partition::log::{BATCHES_PER_READ, Read};
 
 /// A partition with three batches that only the disk has, and so many consumers that begin at the start.
 fn behind(consumers: u64) -> World {
@@ -132,4 +133,51 @@ fn lagging_follower_catches_up_in_bounded_responses() {
     assert!((1..6).contains(&most), "{most} batches are in flight at a time");
     world.sleep(2_000);
     assert!(led_by_first().all(|number| world.in_sync(number) == 3));
+}
+
+#[test]
+fn empty_disk_read_is_retried() {
+    let mut world = behind(1);
+    let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };
+    world.hosts.get_mut(&id(1)).unwrap().replicas.handle_read(read, Vec::new());
+    assert_eq!(reads(&mut world).len(), 1);
+}
+
+#[test]
+fn deletion_reaches_the_start_of_an_unreadable_batch() {
+    let mut world = behind(0);
+    let (partition, request) = (world.partition(0), RequestId::new(100));
+    let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+    leader.delete(world.now, partition, request, Offset::new(2)).unwrap();
+    let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };
+    world.hosts.get_mut(&id(1)).unwrap().replicas.handle_unreadable(read);
+    world.sleep(1000);
+    assert_eq!(world.starts(), [2; 3]);
+    assert!(world.replies[&request].is_ok());
+}
+
+#[test]
+fn leader_gathers_a_limited_number_of_batches_for_a_follower_without_exchanges() {
+    let limit = BATCHES_PER_READ / 2;
+    for (count, further_reads) in [(limit - 1, 1), (limit, 0)] {
+        let mut world = World::new(1, Settings { tail_bytes: 0, ..Settings::default() });
+        world.set_followers_up(false);
+        for _ in 0..=limit {
+            world.ask(1, 0, PartitionRequest::Produce(Produce { acks: Acks::None, ..produce(&[""], None) }));
+        }
+        world.run();
+        world.set_followers_up(true);
+        world.drain(id(2));
+        world.deliver();
+        // With the largest window, the limit in bytes is not reached first.
+        let partition = world.partition(0);
+        let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+        let fetch = leader.hosted[&partition].parked[&id(2)].fetch;
+        leader.windows.note_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
+        leader.windows.note_fetch(world.now, id(2), partition, fetch, true);
+        let [(read, what)] = reads(&mut world)[..] else { panic!("one read") };
+        let host = world.hosts.get_mut(&id(1)).unwrap();
+        host.replicas.handle_read(read, host.disk.read(&what)[..count].to_vec());
+        assert_eq!(reads(&mut world).len(), further_reads, "after {count} batches");
+    }
 }
