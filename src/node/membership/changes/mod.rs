@@ -169,8 +169,12 @@ impl MemberTracker {
             let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
             is_silent && **node != cx.config.id
         };
+        // A suspension deletes the listing, so nothing says whether the member voted until it announces itself again. The standby
+        // is then promoted if that lets the cluster tolerate one more failure.
+        let lacks_voter = membership.voters().len().is_multiple_of(2);
         let stays_away = |(node, since): &(&NodeId, &Instant)| {
-            cx.now.saturating_since(**since) >= patience && is_listed_as(cx, **node, true)
+            let votes = cx.listed(**node).map_or(lacks_voter, |listing| listing.votes);
+            cx.now.saturating_since(**since) >= patience && votes
         };
         let suspended = || self.suspended_since.iter().find(stays_away).map(|(node, _)| node);
         let dead =
