@@ -236,9 +236,12 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     });
     let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
     let is_missing = |former: NodeId| holds_place(membership, former) && !steady.contains(&former);
+    // The admission of a removed node still links its successor to its predecessors.
+    let joining = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
+    let needed: BTreeSet<NodeId> =
+        joining.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
     let expiring = enrollment.admissions.iter().find(|(node, open)| {
-        let is_awaited =
-            !membership.removed().contains(node) && enrollment.predecessors(**node).any(is_missing);
+        let is_awaited = needed.contains(node) && enrollment.predecessors(**node).any(is_missing);
         is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= AMENDMENTS
     });
     let prolonged = expiring.map(|(node, open)| Change::Amend(*node, open.newcomer.clone()));
