@@ -26,3 +26,6 @@ pub use self::status::{
     RaftStatus, StateMachineFailure, Status,
 };
 pub use self::unfitness::Unfitness;
+
+#[cfg(test)]
+mod tests;

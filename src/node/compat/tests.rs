@@ -9,10 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::envelope::{self, Tagged};
+use super::said::{Playback, Tap};
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
-use crate::application::state_machine::Rules;
 use crate::application::state_machine::stored::{Report, Round};
+use crate::application::state_machine::{Rules, catch_panic};
 use crate::base::codec;
 use crate::base::id::{
     BootId, ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId, Term, Token,
@@ -374,4 +375,38 @@ fn exchange_whose_questions_contradict_its_direction_is_illegal() {
         let request = Request::of_exchange(direction, &exchange(question));
         assert_eq!(RemoteRequest::from(request), RemoteRequest::Illegal, "{direction:?}");
     }
+}
+
+#[test]
+fn other_replies_are_not_decoded_as_exports() {
+    let answer = Tagged::Enroll(EnrollmentRequest::Tokens).encode_with_data(b"data");
+    assert!(Tagged::decode_with_data(&answer).is_some());
+    for reply in [Reply::Rejected(Rejection::Busy), Reply::Answer { applied: INDEX, answer }] {
+        assert_eq!(reply.exported(), None, "{reply:?}");
+    }
+}
+
+#[test]
+fn only_a_stale_query_carries_a_change_of_access() {
+    let revocation = access::Revocation::Name("shop.client".parse().unwrap());
+    let query = NodeRequest::ChangePolicy(access::Change::Revoke(revocation)).encode();
+    assert!(Request::QueryStale { query: query.clone() }.changes_access());
+    assert!(!Request::Query { query }.changes_access());
+}
+
+#[test]
+fn playback_repeats_the_panic_of_a_restore() {
+    let tap = Tap::default();
+    tap.start();
+    tap.restore_panicked("broken");
+    let playback = Playback::new(tap.take().into());
+    let panic = catch_panic(|| playback.restored()).unwrap_err();
+    assert_eq!((panic.message.as_str(), playback.missed()), ("broken", 0));
+}
+
+#[test]
+fn playback_counts_a_call_that_was_not_recorded_and_keeps_the_next_value() {
+    let playback = Playback::new([crate::node::Said::Answer("answer".into())].into());
+    assert_eq!((playback.initial_state(), playback.missed()), (Bytes::new(), 1));
+    assert_eq!((playback.answer(), playback.missed()), (Bytes::from("answer"), 1));
 }

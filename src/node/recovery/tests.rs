@@ -232,3 +232,21 @@ fn forced_recovery_is_idempotent_after_crash_before_first_write() {
     assert_eq!(again.indexes().unwrap().applied, snapshot.at.index);
     assert!(again.metadata().nodes().all(|(_, record)| record.state == NodeState::Fenced));
 }
+
+#[test]
+fn recovery_that_an_earlier_release_has_planned_completes_without_a_succession() {
+    let mut batch = disk().survive_at(id(1), WALL).unwrap().batch;
+    let resumption = batch.entries.pop().unwrap();
+    batch.entries.last_mut().unwrap().content = resumption.content;
+    assert!(marks::succession(&batch.entries).is_none());
+    let resumes_at = marks::resumption(&batch.entries).unwrap();
+    let node = start(after(disk(), batch));
+    assert_eq!((node.cx.applied, node.state_machine().query(b"k")), (resumes_at, kv_value("v")));
+}
+
+#[test]
+fn plan_without_a_snapshot_has_no_holdings() {
+    let mut plan = disk().survive_at(id(1), WALL).unwrap();
+    plan.batch.snapshot = None;
+    assert_eq!(plan.holdings(id(1)).unwrap(), Holdings::default());
+}

@@ -443,3 +443,67 @@ fn leadership_is_transferred_only_to_voters() {
     node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
 }
+
+#[test]
+fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
+    let mut node = leader();
+    catch_up(&mut node);
+    node.cx.note_fetch(id(2));
+    node.state.tracker.hand_over_to_best(&mut node.cx);
+    assert_eq!(successors(&settle(&mut node)), []);
+    assert!(node.cx.leads());
+}
+
+#[test]
+fn leader_never_retires_itself() {
+    let mut node = leader_of_three();
+    node.cx.now = Instant::ORIGIN + silence() * 2;
+    for member in [2, 3] {
+        node.state.tracker.hear(&node.cx, id(member));
+    }
+    assert_eq!(node.state.tracker.retire(&node.cx, id(1), id(3)), None);
+}
+
+#[test]
+fn added_learner_is_not_promoted_before_it_has_announced_itself() {
+    let mut node = leader();
+    catch_up(&mut node);
+    let (request, address) = (RequestId::new(1), listing(7, 5).address);
+    node.state.tracker.add_member(&mut node.cx, &node.state.proposals, request, id(7), address, true);
+    pass(&mut node, Duration::from_secs(2), &[7]);
+    assert!(node.membership().unwrap().learners().contains(&id(7)));
+    announce(&mut node, 7, says(7, 5, Life::Member, None));
+    pass(&mut node, Duration::from_secs(2), &[7]);
+    assert!(node.membership().unwrap().is_voter(id(7)));
+}
+
+#[test]
+fn suspension_waits_while_a_voter_of_the_quorum_fetches_its_state() {
+    let mut node = leader_of_three();
+    node.cx.note_fetch(id(2));
+    let outputs = announce(&mut node, 3, says(3, 5, Life::Damaged, None));
+    assert_eq!(notices(&outputs), [Notice::Noted { begins: None }]);
+}
+
+fn commit(node: &mut Node<KeyValue>, step: Step) {
+    node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+    settle(node);
+    catch_up(node);
+}
+
+#[test]
+fn standby_replaces_a_suspended_voter_but_no_suspended_learner() {
+    for (suspended, voters) in [(3, [1, 2, 4]), (5, [1, 2, 3])] {
+        let mut node = leader_of_three();
+        node.cx.config.limits.replace_after = Duration::from_secs(3);
+        announce(&mut node, 3, says(3, 0, Life::Member, None));
+        with_standby(&mut node);
+        commit(&mut node, Step::AddLearner(id(5)));
+        commit(&mut node, Step::Suspend(id(suspended)));
+        let running = [voters[2], 4];
+        pass(&mut node, Duration::from_secs(2), &running);
+        assert!(node.membership().unwrap().suspended().contains_key(&id(suspended)));
+        pass(&mut node, Duration::from_secs(2), &running);
+        assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from(voters.map(id)));
+    }
+}

@@ -2,12 +2,15 @@
 
 use super::*;
 use crate::application::kv::KeyValue;
-use crate::base::id::{RequestId, Token};
+use crate::base::id::{ClusterId, RequestId, Token};
 use crate::base::rng::Seed;
+use crate::cluster_state::lineage::{Generation, Succession};
+use crate::cluster_state::session::ControlEntry;
 use crate::node::Config;
 use crate::node::Message;
 use crate::node::tests::{self, formed, hear, id, replies, settle};
 use crate::node::{Caller, Durable, Input, LinkState, Node, Output, Rejection, Reply, Request};
+use crate::raft::BIRTH;
 use crate::swim::{CallId, Card, Epoch, Question, Record};
 
 const WALL: WallSeconds = WallSeconds(200_000_000);
@@ -42,7 +45,10 @@ fn gossiping(durable: Durable) -> Node<KeyValue> {
 
 /// Node `number` comes and says where nodes reach it.
 fn joins(node: &mut Node<KeyValue>, number: u64, address: &str) -> Vec<Output> {
-    let metadata = Description { address: address.parse().unwrap() }.encode();
+    joins_with(node, number, Description { address: address.parse().unwrap() }.encode())
+}
+
+fn joins_with(node: &mut Node<KeyValue>, number: u64, metadata: Vec<u8>) -> Vec<Output> {
     let record = Record {
         id: id(number),
         epoch: Epoch::at_start(WALL, None),
@@ -100,7 +106,7 @@ fn node_does_not_wait_for_peer_that_gossip_declares_dead() {
 }
 
 fn raft_heartbeat() -> crate::raft::Body {
-    crate::raft::Body::Heartbeat { commit: crate::raft::BIRTH.index, context: bytes::Bytes::new() }
+    crate::raft::Body::Heartbeat { commit: BIRTH.index, context: bytes::Bytes::new() }
 }
 
 #[test]
@@ -159,6 +165,8 @@ fn joining_node_that_loses_contact_asks_members_known_from_gossip() {
     let standing =
         crate::formation::FormationState::Joining { cluster, token: Token::new(5), repairs: false };
     let mut node = gossiping(Durable { standing, ..Durable::default() });
+    // A member that gossips no address is skipped.
+    joins_with(&mut node, 2, Vec::new());
     joins(&mut node, 3, "node3:9093");
     let until = node.cx.now + core::time::Duration::from_secs(2);
     let mut dialled = Vec::new();
@@ -266,5 +274,24 @@ fn node_gossips_new_address_after_dns_change() {
         next_lookup(&mut node, "node1:7946");
         assert_eq!(lookups(&resolves(&mut node, "node1:7946", addresses)), [""; 0]);
         assert_eq!(advertised(&node).as_deref(), Some(expected), "{addresses:?}");
+    }
+}
+
+#[test]
+fn only_the_restored_node_of_a_restored_cluster_ignores_its_seeds() {
+    for (restored, uses_seeds) in [(1, false), (2, true)] {
+        let mut node = start(tests::formed_at(6));
+        let state = &mut node.cx.cluster_state;
+        let entry = ControlEntry::BeginLineage(ClusterId::new(4)).seal(state.time());
+        state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
+        let succession = Succession {
+            origin: Origin::Restore,
+            new_id: None,
+            after: Generation::default(),
+            members: Vec::new(),
+        };
+        state.succeed(BIRTH.index.next(), id(restored), &succession, 0);
+        node.handle(Instant::ORIGIN, Input::WallClock(WALL));
+        assert_eq!(lookups(&settle(&mut node)).contains(&"seed:7946"), uses_seeds);
     }
 }

@@ -10,7 +10,7 @@ use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation::VoterSet;
 use crate::node::Message;
-use crate::node::tests::{config, id, messages, settle};
+use crate::node::tests::{catch_up, config, id, leader, messages, settle};
 use crate::node::{Durable, Input, LinkState, Node, Output};
 use crate::raft::{BIRTH, HardState, Membership, Snapshot};
 
@@ -94,4 +94,44 @@ fn address_of_a_member_is_dialed_again_if_an_unknown_node_answers() {
     settle(&mut node);
     node.handle_timeout(node.cx.now + core::time::Duration::from_secs(5));
     assert!(settle(&mut node).contains(&Output::Dial(name("new3:1"))));
+}
+
+#[test]
+fn address_of_a_member_is_dialed_again_if_a_removed_node_that_is_still_listed_answers() {
+    let mut node = leader();
+    catch_up(&mut node);
+    for step in [Step::AddLearner(id(9)), Step::Remove(id(9))] {
+        node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+        settle(&mut node);
+        catch_up(&mut node);
+    }
+    let address = name("node2:9093");
+    for listed in [2, 9] {
+        let listing = Listing { address: address.clone(), token: Token::default(), votes: true };
+        record_listing(&mut node.cx, id(listed), listing);
+    }
+    settle(&mut node);
+    catch_up(&mut node);
+    node.handle(node.cx.now, Input::Link { name: address.clone(), state: LinkState::Up { node: id(9) } });
+    settle(&mut node);
+    node.handle_timeout(node.cx.now + core::time::Duration::from_secs(5));
+    assert!(settle(&mut node).contains(&Output::Dial(address)));
+}
+
+#[test]
+fn first_snapshot_must_not_be_older_than_the_admission() {
+    let join = JoinState { host: Some((id(2), LogIndex::new(5))), ..JoinState::default() };
+    assert_eq!([4, 5, 6].map(|index| join.is_host(id(2), LogIndex::new(index))), [false, true, true]);
+}
+
+#[test]
+fn unchanged_listing_is_not_appended_again() {
+    let mut node = leader();
+    let (before, listing) = (node.cx.last_index(), node.cx.listing());
+    for _ in 0..2 {
+        record_listing(&mut node.cx, id(1), listing.clone());
+        settle(&mut node);
+        catch_up(&mut node);
+        assert_eq!(node.cx.last_index(), before.next());
+    }
 }

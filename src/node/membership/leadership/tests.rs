@@ -221,3 +221,23 @@ fn follower_that_gets_no_entries_is_unfit_and_has_no_followers_of_its_metadata()
     let reply = cluster.ask(starved, Caller::Client, Request::FollowMetadata { after: LogIndex::default() });
     assert_eq!(reply, Reply::Rejected(Rejection::Unconfirmed));
 }
+
+#[test]
+fn probation_begins_only_when_a_candidate_stops_campaigning() {
+    let mut cx = crate::node::tests::leader().cx;
+    let mut leadership = Leadership::default();
+    let is_on_probation = [Role::Candidate, Role::Candidate, Role::Follower].map(|role| {
+        leadership.handle_standing(&mut cx, SoftState { role, term: BIRTH.term, leader: None });
+        cx.now < leadership.probation.until
+    });
+    assert_eq!(is_on_probation, [false, false, true]);
+}
+
+#[test]
+fn new_leader_has_its_priority_even_before_its_probation_is_ended() {
+    let mut cx = crate::node::tests::leader().cx;
+    let mut leadership = Leadership { priority: 9, ..Leadership::default() };
+    leadership.probation.begin(&cx);
+    leadership.review(&mut cx, &MemberTracker::default(), Fitness::default(), 0);
+    assert_eq!(cx.fitness_of(id(1)).priority, 9);
+}

@@ -298,3 +298,12 @@ fn joining_node_ignores_a_leader_with_other_founders() {
     }
     assert!(node.state.join.is_host(id(8), index));
 }
+
+#[test]
+fn start_of_raft_keeps_what_is_known_of_a_node_that_joins_another_cluster() {
+    let mut cx = leader().cx;
+    let mut others = OtherClusters::default();
+    others.met.insert(id(9), ForeignNode::Joining(Token::new(5)));
+    others.handle_raft_started(&mut cx);
+    assert!(others.check_joining(&cx, id(9), Token::new(5)).is_err());
+}

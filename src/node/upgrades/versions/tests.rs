@@ -8,7 +8,8 @@ use crate::base::id::LogIndex;
 use crate::cluster_state::session::Proposal;
 use crate::node::Message;
 use crate::node::tests::cluster::Cluster;
-use crate::node::{Caller, Halt, Reply, Request, StartError};
+use crate::node::tests::{formed, id, leader, start};
+use crate::node::{Caller, Durable, Halt, Reply, Request, StartError};
 use crate::raft::Role;
 
 /// A list of commands, each with the version by which it was executed.
@@ -262,4 +263,48 @@ fn state_machine_can_be_renamed() {
     }
     assert_eq!(in_force(&cluster, 1), Some(RulesInForce::new("shop", 1)));
     assert_eq!(cluster.execute("a"), "a by 1");
+}
+
+#[test]
+fn binary_without_version_1_accepts_an_unversioned_snapshot_only_if_it_is_the_initial_one() {
+    let versions = BinaryVersions::start(Rules::new("store", 2..=2));
+    let mut snapshot = formed().snapshot.unwrap();
+    assert_eq!(versions.check_snapshot(&snapshot), Ok(()));
+    snapshot.at.index = BIRTH.index.next();
+    assert!(matches!(versions.check_snapshot(&snapshot), Err(OtherRules::Earlier { version: 1, .. })));
+}
+
+#[test]
+fn founder_assumes_that_an_installed_snapshot_has_commands() {
+    let mut cx = start(formed(), Instant::ORIGIN).cx;
+    cx.snapshot.as_mut().unwrap().at.index = BIRTH.index.next();
+    assert!(awaits_first_command(&cx));
+    cx.stats.snapshots_installed = 1;
+    assert!(!awaits_first_command(&cx));
+}
+
+#[test]
+fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
+    let (mut cx, mut versions) = (leader().cx, BinaryVersions::default());
+    let introduction = |latest| Introduction {
+        boot: BootId::new(1),
+        rules: store(latest).rules,
+        initial_state: None,
+        asks: false,
+    };
+    for node in (2..).take(NODES_MAX + 1) {
+        versions.meet(&mut cx, id(node), introduction(1));
+    }
+    assert_eq!(versions.known.len(), NODES_MAX);
+    versions.meet(&mut cx, id(2), introduction(2));
+    assert_eq!(versions.rules_of(&cx, id(2)), Some(&store(2).rules));
+}
+
+#[test]
+fn founder_awaits_a_bounded_number_of_introductions() {
+    let mut node = start(Durable::default(), Instant::ORIGIN);
+    let versions = &mut node.state.binary_versions;
+    versions.unintroduced = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
+    assert_eq!([2, 3].map(|other| versions.awaits_introduction(&mut node.cx, id(other))), [true, false]);
+    assert_eq!(versions.unintroduced.len(), NODES_MAX);
 }

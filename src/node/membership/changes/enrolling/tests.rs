@@ -4,13 +4,14 @@ use crypto::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::time::Instant;
 use crate::cluster_state::enrollment::token_id;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::Proposal;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::tests::start_with_replicas;
-use crate::node::{Caller, Lane, Limits, NotReady, Request};
+use crate::node::tests::{catch_up, elected, formed_at, settle, start, start_with_replicas};
+use crate::node::{Caller, Lane, Limits, Node, NotReady, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
@@ -360,4 +361,88 @@ fn the_leader_checks_the_proof_of_the_token_itself() {
         );
     }
     assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
+}
+
+#[test]
+fn suspended_predecessor_is_removed_without_waiting_and_before_its_successor_is_ready() {
+    let mut cluster = with_token();
+    let former = id(lose_a_follower(&mut cluster));
+    let (leader, change) = (cluster.leader(), raft::Change::one(Step::Suspend(former)));
+    cluster.nodes.get_mut(&leader).unwrap().cx.handle_raft(raft::Input::Change { id: None, change });
+    cluster.execute("commits the suspension");
+    cluster.start(4, KeyValue::default()).unwrap();
+    let mut reasons = Vec::new();
+    while let Err(reason) = cluster.nodes[&4].health().ready {
+        assert!(reasons.len() < 1000, "{reason}");
+        reasons.push(reason);
+        cluster.pass(SECOND / 100);
+    }
+    assert!(reasons.contains(&NotReady::PredecessorVotes(former)), "{reasons:?}");
+    assert!(cluster.nodes[&4].membership().unwrap().removed().contains(&former));
+}
+
+fn successor_of(former: u8) -> JoiningNode {
+    let address = "node9:9093".parse().unwrap();
+    JoiningNode { token: token(), key: [former; 32], address, replaces: Some(id(former.into())) }
+}
+
+fn commit(node: &mut Node<KeyValue>) {
+    settle(node);
+    catch_up(node);
+}
+
+/// Node 1 of two, which leads at this feature level and has admitted node 3 in place of node 2.
+fn leader_with_admission(level: u16) -> Node<KeyValue> {
+    let mut node = elected(start(formed_at(level), Instant::ORIGIN));
+    let EnrollmentRequest::Change(creation) = create() else { unreachable!() };
+    for change in [creation, Change::Admit(id(3), successor_of(2))] {
+        enroll(&mut node.cx, change).unwrap();
+        commit(&mut node);
+    }
+    node
+}
+
+/// Reviews the admissions every hour for two days of cluster time, in which no member is steady.
+fn review_for_two_days(node: &mut Node<KeyValue>) {
+    for _ in 0..48 {
+        node.cx.leads_since = Some((node.cx.now, node.cx.cluster_time().after(SECOND * 3600)));
+        review_enrollment(&mut node.cx, &BTreeSet::new());
+        commit(node);
+    }
+}
+
+#[test]
+fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows_it() {
+    for (level, open) in [(ENROLLMENT, 0), (AMENDMENTS, 1)] {
+        let mut node = leader_with_admission(level);
+        review_for_two_days(&mut node);
+        assert_eq!(pending_joins(&node.cx).len(), open, "level {level}");
+    }
+}
+
+#[test]
+fn admission_that_cannot_be_amended_is_repeated_only_with_the_same_predecessor() {
+    let node = leader_with_admission(ENROLLMENT);
+    let former = ReplacedMember { node: id(2), votes: true, rack: None };
+    assert_eq!(preview(&node.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+    let corrected = JoiningNode { replaces: Some(id(1)), ..successor_of(2) };
+    assert_eq!(preview(&node.cx, &corrected), Err(JoinRefusal::NotCorrectable(id(3))));
+}
+
+#[test]
+fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
+    for has_successor in [false, true] {
+        let mut node = leader_with_admission(AMENDMENTS);
+        if has_successor {
+            enroll(&mut node.cx, Change::Admit(id(4), successor_of(3))).unwrap();
+        }
+        for step in [Step::AddLearner(id(3)), Step::Remove(id(3))] {
+            node.cx.handle_raft(raft::Input::Change { id: None, change: raft::Change::one(step) });
+            commit(&mut node);
+        }
+        review_for_two_days(&mut node);
+        let enrollment = node.cx.cluster_state.enrollment();
+        assert_eq!(enrollment.predecessors(id(4)).last(), has_successor.then_some(id(2)));
+        assert_eq!(enrollment.admissions.contains_key(&id(3)), has_successor);
+    }
 }
