@@ -17,7 +17,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::primitives::lock;
 use crate::base::time::Instant;
 use crate::flight::{Key, Payloads, Reason, Ring, Tape};
-use crate::node::{Caller, Event, Halt, Input, Node, Output, Request};
+use crate::node::{Caller, Event, Halt, Input, Node, Output, Request, StateMachineFailure};
 
 /// Maximum number of flights in a directory. The oldest ones are removed.
 const FILES_MAX: usize = 8;
@@ -229,12 +229,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
             let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
         }
         if let Some(halt) = node.halted() {
-            let mut halt = halt.clone();
-            if let (Halt::StateMachineFailed(failure), Payloads::Hashed) = (&mut halt, self.settings.payloads)
-            {
-                "its message is omitted".clone_into(&mut failure.message);
-            }
-            self.write_last(Reason::Halted(halt.to_string()));
+            self.write_last(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
         } else if let Some((reason, by)) = self.take_wanted() {
             self.write_in_background(reason, by, node);
         }
@@ -246,6 +241,17 @@ impl<S: StateMachine> Observer<S> for Recorder {
         let text = if is_text_included { text } else { "in its state machine, whose message is omitted" };
         self.write_last(Reason::Panicked(text.to_owned()));
     }
+}
+
+/// Describes a halt for a recording. The errors of a state machine and of its database may quote user data.
+fn describe(mut halt: Halt, payloads: Payloads) -> String {
+    if payloads == Payloads::Hashed
+        && let Halt::StateMachineFailed(StateMachineFailure { message, .. })
+        | Halt::DatabaseFailed { reason: message } = &mut halt
+    {
+        "its message is omitted".clone_into(message);
+    }
+    halt.to_string()
 }
 
 /// Writes the recorded steps to a file, and logs the result.
@@ -304,4 +310,129 @@ fn save(folder: &Path, tape: Tape) -> io::Result<Written> {
 
 fn is_flight(path: &Path) -> bool {
     path.to_string_lossy().ends_with(ENDING)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::disallowed_methods, reason = "recordings are files")]
+
+    use std::fs;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use bytes::Bytes;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::application::state_machine::{Frozen, RestoreError};
+    use crate::base::id::LogIndex;
+    use crate::base::rng::Seed;
+    use crate::flight::Flight;
+    use crate::node::Limits;
+    use crate::node::tests::cluster::{Cluster, id};
+    use crate::raft::Refusal;
+
+    const SECRET: &str = "user data";
+
+    /// A state machine whose panics quote user data.
+    #[derive(PartialEq)]
+    enum Panics {
+        InApply,
+        InSnapshot,
+    }
+
+    impl StateMachine for Panics {
+        fn apply(&mut self, _: LogIndex, _: &[u8]) -> Bytes {
+            panic!("{SECRET}")
+        }
+
+        fn query(&self, _: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn snapshot(&self) -> Bytes {
+            assert!(*self != Panics::InSnapshot, "{SECRET}");
+            Bytes::new()
+        }
+
+        fn freeze(&self) -> Frozen {
+            Frozen::new(Bytes::new)
+        }
+
+        fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
+            Ok(())
+        }
+    }
+
+    /// Returns a recorder that has an image of node 1.
+    fn record(cluster: &Cluster<Panics>, payloads: Payloads) -> (Recorder, Trigger, TempDir) {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = Settings { payloads, ..Settings::in_folder(folder.path().to_owned()) };
+        let key = Key::draw(&mut Seed::new(1).stream("key", 0));
+        let (mut recorder, trigger) = Recorder::new(settings, crate::driver::inbox().0, key);
+        recorder.settled(cluster.now, &cluster.nodes[&1]);
+        (recorder, trigger, folder)
+    }
+
+    fn reason_in(folder: &TempDir) -> String {
+        let file = fs::read_dir(folder).unwrap().next().unwrap().unwrap();
+        Flight::decode(&fs::read(file.path()).unwrap()).unwrap().reason.to_string()
+    }
+
+    #[test]
+    fn hashed_recording_omits_the_error_of_a_command() {
+        for payloads in [Payloads::Hashed, Payloads::Whole] {
+            let mut cluster = Cluster::form(vec![Panics::InApply]);
+            let (mut recorder, _, folder) = record(&cluster, payloads);
+            cluster.propose(&"command".into(), 1);
+            recorder.settled(cluster.now, &cluster.nodes[&1]);
+            assert_eq!(reason_in(&folder).contains(SECRET), payloads == Payloads::Whole);
+        }
+    }
+
+    #[test]
+    fn hashed_recording_omits_the_error_of_a_database() {
+        let halt = Halt::DatabaseFailed { reason: SECRET.to_owned() };
+        assert!(!describe(halt, Payloads::Hashed).contains(SECRET));
+    }
+
+    #[test]
+    fn hashed_recording_omits_only_the_panics_of_the_state_machine() {
+        for (machine, payloads, is_quoted) in [
+            (Panics::InSnapshot, Payloads::Hashed, false),
+            (Panics::InSnapshot, Payloads::Whole, true),
+            (Panics::InApply, Payloads::Hashed, true),
+        ] {
+            let mut cluster = Cluster::new(2, Limits::default(), ());
+            cluster.start(1, machine).unwrap();
+            cluster.pass(Duration::from_secs(1));
+            let (recorder, _, folder) = record(&cluster, payloads);
+            cluster.start(2, Panics::InApply).unwrap();
+            let _ = catch_unwind(AssertUnwindSafe(|| cluster.pass(Duration::from_secs(10))));
+            Some(recorder).panicked(cluster.now, SECRET, &cluster.nodes[&1]);
+            assert_eq!(reason_in(&folder).contains(SECRET), is_quoted);
+        }
+    }
+
+    #[test]
+    fn alarms_are_rate_limited_and_wait_for_the_previous_recording() {
+        let (mut recorder, ..) = record(&Cluster::form(vec![Panics::InApply]), Payloads::Hashed);
+        let alarm = Output::Event(Event::Alarm { from: id(2), refusal: Refusal::Stranger });
+        for (seconds, is_writing, is_due) in
+            [(0, true, false), (1, false, true), (599, false, false), (600, false, true)]
+        {
+            recorder.wanted.is_writing.store(is_writing, Ordering::Release);
+            Observer::<Panics>::output(&mut recorder, Instant::ORIGIN + Duration::from_secs(seconds), &alarm);
+            assert_eq!(recorder.take_wanted().is_some(), is_due, "after {seconds} s");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_to_a_stopped_recorder_fails() {
+        let (recorder, trigger, _) = record(&Cluster::form(vec![Panics::InApply]), Payloads::Hashed);
+        drop(recorder);
+        assert_eq!(
+            tokio::time::timeout(ALARM_INTERVAL, trigger.write()).await,
+            Ok(Err(RecorderError::Nothing))
+        );
+    }
 }
