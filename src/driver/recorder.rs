@@ -302,7 +302,9 @@ fn save(folder: &Path, tape: Tape) -> io::Result<Written> {
     })?;
     let files = fs::read_dir(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
     let mut flights: Vec<PathBuf> = files.filter(|path| is_flight(path)).collect();
-    flights.sort();
+    // Earlier recordings may have another node ID, or a later time if the clock was set back.
+    flights
+        .sort_by_cached_key(|it| (*it == path, it.to_string_lossy().rsplit('-').next().map(str::to_owned)));
     let surplus = flights.len().saturating_sub(FILES_MAX);
     flights.into_iter().take(surplus).try_for_each(fs::remove_file)?;
     Ok(Written { path, steps, bytes })
@@ -434,5 +436,22 @@ mod tests {
             tokio::time::timeout(ALARM_INTERVAL, trigger.write()).await,
             Ok(Err(RecorderError::Nothing))
         );
+    }
+
+    #[test]
+    fn oldest_recording_is_removed_despite_other_node_ids_and_clock_steps() {
+        for first in [0, 9_000_000_000_000_u64] {
+            let (mut recorder, _, folder) = record(&Cluster::form(vec![Panics::InApply]), Payloads::Hashed);
+            let path = |number: u64| {
+                folder.path().join(format!("node{}-{:013}{ENDING}", 9 + number, first + number))
+            };
+            let earlier: Vec<_> = (0..).take(FILES_MAX).map(path).collect();
+            for path in &earlier {
+                fs::write(path, "").unwrap();
+            }
+            let written = save(folder.path(), recorder.ring.take(Reason::Asked).unwrap()).unwrap();
+            assert!(written.path.exists());
+            assert_eq!(Vec::from_iter(earlier.iter().filter(|path| !path.exists())), [&earlier[0]]);
+        }
     }
 }
