@@ -290,10 +290,15 @@ impl Disk for ThreadDisk {
     }
 
     async fn completed(&mut self) -> Completion {
+        let gone = async {
+            if !self.is_gone {
+                let _ = (&mut self.gone).await;
+            }
+        };
         let done = tokio::select! {
             biased;
             done = self.results.recv() => done,
-            _ = &mut self.gone, if self.in_flight.is_some() && !self.is_gone => None,
+            () = gone, if self.in_flight.is_some() => None,
         };
         let completion = match (done, self.in_flight) {
             (Some(completion), _) => completion,

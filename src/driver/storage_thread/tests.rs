@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use super::*;
 use crate::base::id::{Offset, PartitionId, TopicId};
 use crate::driver::{Disk as _, ThreadDisk, run_dedicated};
-use crate::node::Durable;
+use crate::node::{Durable, MemoryStorage};
 
 type Outcome = fn() -> Result<(), StorageError>;
 
@@ -93,4 +93,45 @@ fn panic_of_the_store_fails_the_write_and_spares_the_runtime() {
         disk.close().await;
     };
     run_dedicated(test).unwrap();
+}
+
+#[test]
+fn every_write_after_a_panic_of_the_store_fails() {
+    let test = async {
+        let (mut disk, outcome) = hung_disk().await;
+        outcome.send(|| panic!("a bug in the store")).unwrap();
+        let first = failure(&mut disk).await;
+        disk.submit(WriteBatch::default());
+        assert_eq!(tokio::time::timeout(IDLE_TIME, failure(&mut disk)).await, Ok(first));
+    };
+    run_dedicated(test).unwrap();
+}
+
+#[test]
+fn read_waits_for_all_earlier_writes_and_no_later_one() {
+    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    let read = Read { partition, from: Offset::new(0), until: Offset::new(1), bytes: 1 };
+    let write = || StorageCommand::Write(WriteBatch::default());
+    let mut queue = Queue::default();
+    for command in [write(), write(), StorageCommand::Read(ReadId::new(1), read), write()] {
+        queue.push(command);
+    }
+    let mut order = core::iter::from_fn(|| queue.take());
+    assert_eq!(order.position(|command| matches!(command, StorageCommand::Read(..))), Some(2));
+}
+
+#[test]
+fn runtime_performs_a_write_only_if_no_other_operation_waits() {
+    for (queued, left) in [(1, 0), (2, 2)] {
+        let storage = Box::new(MemoryStorage::default());
+        let store = Store { storage, tidiness: Ok(true), used_at: Instant::now(), slow_writes: 0 };
+        let state = Mutex::new(State { store: Some(store), ..State::default() });
+        let shared =
+            Arc::new(Shared { state, has_changed: Condvar::new(), outbox: mpsc::unbounded_channel().0 });
+        for _ in 0..queued {
+            shared.state().push(StorageCommand::Write(WriteBatch::default()));
+        }
+        Arc::clone(&shared).write_here()();
+        assert_eq!(shared.state().waiting(), left);
+    }
 }
