@@ -27,3 +27,13 @@ fn text_stays_on_one_line_and_has_no_token() {
     let revoke = EnrollmentRequest::Change(Change::Revoke("rivven1-prod-0123456789abcdef".to_owned()));
     assert_eq!(describe(&NodeRequest::Enroll(revoke).into()).0, "revoke token (not an ID)");
 }
+
+#[tokio::test(start_paused = true)]
+async fn tracked_caller_keeps_its_limit_and_its_count_in_a_full_table() {
+    let audit = AuditLog::default();
+    let admit = |number| audit.admit(format!("{number}.client").parse().ok(), Kind::Message);
+    assert_eq!((0..WINDOWS_MAX).filter_map(admit).count(), WINDOWS_MAX);
+    assert_eq!(admit(0), None);
+    tokio::time::advance(PERIOD).await;
+    assert_eq!(admit(0), Some(1));
+}

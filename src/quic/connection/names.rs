@@ -210,4 +210,29 @@ mod tests {
         assert_eq!(last_byte(&found), 3);
         assert!(found.lookup_error.is_none(), "the name server is back");
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn cached_addresses_replace_a_failed_lookup_unless_the_name_does_not_exist() {
+        use io::ErrorKind::{NotFound, TimedOut};
+
+        struct Scripted(Mutex<Result<Vec<SocketAddr>, io::ErrorKind>>);
+        impl Resolver for Scripted {
+            fn resolve(&self, _: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+                Box::pin(core::future::ready(lock(&self.0).clone().map_err(io::Error::from)))
+            }
+        }
+        let resolver = Arc::new(Scripted(Mutex::new(Err(TimedOut))));
+        let (names, name) = (Arc::new(Names::new(resolver.clone())), "node1:9093".parse().unwrap());
+        let found = || Ok(vec![SocketAddr::from(([10, 0, 0, 1], 9093))]);
+        for (answer, expected) in [
+            (Err(TimedOut), Err(TimedOut)),
+            (found(), found()),
+            (Ok(Vec::new()), Ok(Vec::new())),
+            (Err(TimedOut), found()),
+            (Err(NotFound), Err(NotFound)),
+        ] {
+            *lock(&resolver.0) = answer;
+            assert_eq!(names.resolve(&name).await.map(|it| it.addresses).map_err(|it| it.kind()), expected);
+        }
+    }
 }

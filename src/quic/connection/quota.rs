@@ -105,10 +105,9 @@ impl QuotaUsage {
 
     /// Grants pending reservations that now fit, and wakes their tasks. Skips those that were cancelled.
     fn serve(&mut self, size: usize) {
-        let waiting: Vec<u64> = self.waiting.keys().copied().collect();
-        for number in waiting {
-            let Some(Waiter { holder, amount, .. }) = self.waiting.get(&number) else { continue };
-            let (holder, amount) = (*holder, *amount);
+        let waiting: Vec<_> =
+            self.waiting.iter().map(|(number, waiter)| (*number, waiter.holder, waiter.amount)).collect();
+        for (number, holder, amount) in waiting {
             if !self.has_room(size, holder, amount) {
                 continue;
             }
@@ -371,5 +370,17 @@ mod tests {
         drop(waits);
         assert_eq!(lock(&quota.usage).all, 0, "and given back when the waiter is gone");
         assert_eq!(first.amount, 0);
+    }
+
+    #[test]
+    fn merge_releases_a_reservation_of_another_quota_or_holder() {
+        let [own, other] = [10; 2].map(|size| Quota::new(size, Gauge::noop()));
+        for (quota, last, kept) in [(&own, 1, 3), (&own, 2, 0), (&other, 1, 0)] {
+            let (mut merged, mut part) =
+                (own.reservation_for(holder(1)), quota.reservation_for(holder(last)));
+            assert!(part.try_grow(3));
+            merged.merge(part);
+            assert_eq!((merged.amount, lock(&quota.usage).all), (kept, kept));
+        }
     }
 }

@@ -222,3 +222,24 @@ impl CertificateReloader {
         lock(&self.endpoints).clear();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Caller;
+    use crate::quic::connection::endpoint::{EndpointRole, open};
+    use crate::quic::{Environment, development_authority};
+
+    #[tokio::test]
+    async fn certificate_with_another_name_is_rejected() {
+        let identity = Identity { caller: Caller::Client, cluster: "demo".parse().unwrap() };
+        let own = development_authority().issue(identity.clone()).unwrap();
+        let expires = std::time::UNIX_EPOCH + Duration::from_secs(1 << 33);
+        let named =
+            development_authority().issue_named("shop.client".parse().unwrap(), identity.cluster, expires);
+        let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
+        let reloader = CertificateReloader::default();
+        reloader.add(open(&environment, &own, &EndpointRole::Client).unwrap().1);
+        assert!(matches!(reloader.renew(&named.unwrap()), Err(RenewalError::OtherName { .. })));
+    }
+}

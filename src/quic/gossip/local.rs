@@ -124,4 +124,12 @@ mod tests {
         let local = LocalAddress::new(Some(address("127.0.0.2:7946")));
         assert_eq!(local.find(), Some(address("127.0.0.2:7946")));
     }
+
+    #[test]
+    fn loopback_peer_does_not_replace_a_remote_one() {
+        let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
+        local.note_peer(address("192.0.2.1:7946"));
+        local.note_peer(address("127.0.0.1:7947"));
+        assert_eq!(*lock(&local.peer), Some(address("192.0.2.1:7946")));
+    }
 }

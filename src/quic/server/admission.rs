@@ -277,4 +277,13 @@ mod tests {
         );
         assert_eq!(admission.log_throttle(address(9_999), Reason::InvalidData), Some(0));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn tracked_address_keeps_its_throttle_in_a_full_table() {
+        let admission = Admission::new(1);
+        for number in (1..).take(LOG_THROTTLES_MAX) {
+            admission.log_throttle(address(number), Reason::Full);
+        }
+        assert_eq!(admission.log_throttle(address(1), Reason::Full), None);
+    }
 }

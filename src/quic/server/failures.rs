@@ -85,4 +85,13 @@ mod tests {
         assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
         assert!(failures.are_too_many(address(0), now), "who has failed most is remembered longest");
     }
+
+    #[test]
+    fn tracked_address_evicts_no_other_one() {
+        let (mut failures, now) = (Failures::default(), Instant::now());
+        for number in (0..).take(ADDRESSES_MAX).chain([1]) {
+            failures.add(address(number), now);
+        }
+        assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
+    }
 }

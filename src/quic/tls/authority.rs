@@ -391,3 +391,40 @@ pub fn development_authority() -> &'static Authority {
     static AUTHORITY: OnceLock<Authority> = OnceLock::new();
     AUTHORITY.get_or_init(|| Authority::generate("development").expect("the system has entropy"))
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::CertifiedIssuer;
+
+    use super::*;
+
+    #[test]
+    fn ca_signs_only_for_tokens_that_pin_its_own_root() {
+        let params = |name| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name = common_name(name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params
+        };
+        let key = || KeyPair::generate().unwrap();
+        let [root, namesake, other] =
+            ["root", "root", "other"].map(|name| CertifiedIssuer::self_signed(params(name), key()).unwrap());
+        let own = CertifiedIssuer::signed_by(params("own"), key(), &root).unwrap();
+        for (ca, pinned, trusted, expected) in [
+            (&root, &namesake, &namesake, None),
+            (&own, &root, &root, Some(root.der())),
+            (&own, &root, &own, Some(own.der())),
+            (&own, &other, &other, None),
+            (&own, &other, &root, None),
+        ] {
+            let issuer = Issuer::new(private_key(ca.key()), vec![ca.der().clone()]).unwrap();
+            let authority = Authority { keys: Keys::System, issuer, certificate_pem: Vec::new() };
+            let identity = Identity { caller: Caller::Operator, cluster: "demo".parse().unwrap() };
+            let mut signer = authority.issue(identity).unwrap();
+            signer.authorities = vec![trusted.der().clone()];
+            assert_eq!(authority.root_for(authority_hash(pinned.der()).unwrap(), &signer), expected);
+        }
+        let certificates = vec![vec![0].into(), namesake.der().clone(), root.der().clone()];
+        assert_eq!(Issuer::new(private_key(root.key()), certificates).unwrap().top(), root.der());
+    }
+}

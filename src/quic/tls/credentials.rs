@@ -522,4 +522,82 @@ mod tests {
         let key = read_keys(&folder.path().join("ca.key")).unwrap().remove(0);
         assert_eq!((key.secret_der().len(), key.secret_der()[4]), (48, 0));
     }
+
+    fn client(authority: &Authority, name: &str, expires: u64) -> Credentials {
+        let expires = std::time::UNIX_EPOCH + core::time::Duration::from_secs(expires);
+        authority.issue_named(name.parse().unwrap(), "demo".parse().unwrap(), expires).unwrap()
+    }
+
+    #[test]
+    fn appended_file_yields_the_latest_certificate_of_its_holder_that_has_a_key() {
+        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
+        let path = folder.path().join("client.pem");
+        let [old, new] = [1 << 33, 1 << 34].map(|expires| client(&authority, "shop.client", expires));
+        let stranger = client(&authority, "other.client", 1 << 35);
+        let invalid_key = in_pem("PRIVATE KEY", b"invalid");
+        for (parts, expected) in [
+            ([old.to_pem(), new.to_pem()], &new),
+            ([new.to_pem(), old.to_pem()], &new),
+            ([certificates_in_pem(&new.chain) + &invalid_key, old.to_pem()], &old),
+            ([old.to_pem(), stranger.to_pem()], &old),
+        ] {
+            fs::write(&path, parts.concat()).unwrap();
+            let read = Credentials::read(&path, &path, &path).unwrap();
+            assert_eq!((read.sender, &read.key), (expected.sender, &expected.key));
+            assert!(CertificateId::read(&path).unwrap_err().to_string().contains("several certificates"));
+        }
+    }
+
+    #[test]
+    fn single_file_has_each_certificate_once_and_its_public_copy_has_no_key() {
+        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
+        let (own, path) = (client(&authority, "shop.client", 1 << 33), folder.path().join("client.pem"));
+        own.clone().trusting(&own).write(&path, &path).unwrap();
+        assert_eq!(Credentials::read(&path, &path, &path).unwrap(), own);
+        assert_eq!(Some(CertificateId::read(&path).unwrap().0), own.sender.certificate);
+        let public = certificates_in_pem(own.chain.iter().chain(&own.authorities));
+        assert_eq!(read_without_keys(&path).unwrap(), public.as_bytes());
+    }
+
+    #[test]
+    fn error_of_an_incomplete_file_names_the_missing_part() {
+        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
+        let (own, path) = (client(&authority, "shop.client", 1 << 33), folder.path().join("client.pem"));
+        let website = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
+        for (text, reason) in [
+            (key_in_pem(&own.key), "no certificate"),
+            (certificates_in_pem(&own.chain), "append ca.pem"),
+            (certificates_in_pem(&own.authorities).repeat(2), "DNS names: none"),
+            (website.cert.pem(), "DNS names: example.com"),
+        ] {
+            fs::write(&path, text).unwrap();
+            let error = Credentials::read(&path, &path, &path).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+        assert!(!read_pem(folder.path()).unwrap_err().to_string().contains("creates the certificates"));
+    }
+
+    #[test]
+    fn key_identifier_distinguishes_cas_with_the_same_name() {
+        let old = rcgen::CertifiedIssuer::self_signed(authority("ca"), KeyPair::generate().unwrap()).unwrap();
+        let mut params = authority("ca");
+        params.use_authority_key_identifier_extension = true;
+        let new = params.signed_by(&KeyPair::generate().unwrap(), &old).unwrap();
+        assert!(names_as_issuer(new.der(), old.der()));
+        assert!(!is_self_signed(new.der()));
+        assert!(is_authority(new.der()));
+        assert!(!is_self_signed(&vec![0].into()));
+    }
+
+    #[test]
+    fn intermediate_ca_joins_the_chain_once() {
+        let whole = organisation().issue(&NAMES, &[SERVER, CLIENT], |own, other| format!("{own}{other}"));
+        for length in [1, 2] {
+            let mut issued = whole.clone();
+            issued.authorities.push(whole.chain[1].clone());
+            issued.chain.truncate(length);
+            assert_ne!(issued, whole);
+            assert_eq!(issued.trusted_by(&whole).unwrap(), whole);
+        }
+    }
 }

@@ -202,4 +202,37 @@ mod tests {
         assert_eq!((fs::read(&twin).unwrap(), attributes()), (b"last".to_vec(), before));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
     }
+
+    #[test]
+    fn key_inherits_the_mode_of_an_empty_file_unless_everyone_can_read_it() {
+        for (before, after) in [(0o644, 0o600), (0o640, 0o640)] {
+            let file = NamedTempFile::new().unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(before)).unwrap();
+            write_file(file.path(), b"key", Visibility::Owner).unwrap();
+            assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, after);
+        }
+    }
+
+    #[test]
+    fn cycle_of_links_is_reported_and_not_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("link");
+        symlink("link", &link).unwrap();
+        write_file(&link, b"key", Visibility::Owner).unwrap_err();
+        assert!(link.is_symlink());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn descriptors_of_pipes_and_files_are_written_in_place() {
+        use std::os::fd::AsRawFd as _;
+
+        let (reader, writer) = io::pipe().unwrap();
+        let file = NamedTempFile::new().unwrap();
+        for descriptor in [writer.as_raw_fd(), file.as_raw_fd()] {
+            write_file(Path::new(&format!("/dev/fd/{descriptor}")), b"key", Visibility::Owner).unwrap();
+        }
+        drop(writer);
+        assert_eq!([io::read_to_string(reader).unwrap(), io::read_to_string(file).unwrap()], ["key"; 2]);
+    }
 }

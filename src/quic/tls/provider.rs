@@ -48,4 +48,11 @@ mod tests {
         provider.cipher_suites.retain(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         assert!(!is_sufficient(&provider));
     }
+
+    #[test]
+    fn provider_without_ed25519_is_insufficient() {
+        let mut provider = built_in();
+        provider.signature_verification_algorithms.mapping = &[];
+        assert!(!is_sufficient(&provider));
+    }
 }

@@ -99,3 +99,31 @@ impl ClientCertVerifier for Witness {
         self.verifier.supported_verify_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::server::WebPkiClientVerifier;
+
+    use super::*;
+    use crate::quic::Authority;
+    use crate::quic::tls::provider::crypto_provider;
+
+    #[test]
+    fn holder_of_an_expired_certificate_is_noted_only_if_a_trusted_ca_issued_it() {
+        let expires = Duration::from_secs(1 << 33);
+        let [own, foreign] = ["demo"; 2].map(|name| {
+            let (authority, holder) = (Authority::generate(name).unwrap(), "shop.client".parse().unwrap());
+            authority.issue_named(holder, name.parse().unwrap(), std::time::UNIX_EPOCH + expires).unwrap()
+        });
+        for (peer, noted) in [(&own, Some(own.sender())), (&foreign, None)] {
+            let roots = super::super::roots(&own).unwrap();
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build().unwrap();
+            let witness = Witness { verifier, expired: Arc::default() };
+            witness
+                .verify_client_cert(&peer.chain[0], &[], UnixTime::since_unix_epoch(2 * expires))
+                .unwrap_err();
+            assert_eq!(witness.expired.get().copied(), noted);
+        }
+    }
+}
