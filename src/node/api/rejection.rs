@@ -138,10 +138,11 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     }
 }
 
-/// Describes the limit of a command. A client knows only that of a request, which is above the limit of any node.
+/// Describes the limit of a command. A client knows only that of a request, and that of a node is usually lower.
 fn excess(limit: u64) -> String {
-    const NODE_LIMIT_MAX: u64 = 4 * 1024 * 1024;
-    if limit > NODE_LIMIT_MAX {
+    /// Limits that a client reports: for the command in a request, and for the whole request.
+    const REQUEST_LIMITS: [u64; 2] = [(4096 + 63) * 1024, (4096 + 64) * 1024];
+    if REQUEST_LIMITS.contains(&limit) {
         let default = crate::node::Limits::default().command_bytes_max;
         return format!("more than fits into a request; the default limit of a node is {default} bytes");
     }

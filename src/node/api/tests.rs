@@ -14,9 +14,13 @@ fn snapshots_of_the_same_state_may_differ_in_their_terms_but_not_in_their_member
 
 #[test]
 fn rejection_distinguishes_the_limit_of_a_request_from_that_of_a_node() {
-    for (limit, expected) in
-        [(4_194_304, "limit of 4194304 bytes"), (4_194_305, "more than fits into a request")]
-    {
+    for (limit, expected) in [
+        (4_194_304, "limit of 4194304 bytes"),
+        (4_194_305, "limit of 4194305 bytes"),
+        (8_388_608, "limit of 8388608 bytes"),
+        (4_258_816, "more than fits into a request"),
+        (4_259_840, "more than fits into a request"),
+    ] {
         let message = Rejection::TooLarge { length: 2 * limit, limit }.to_string();
         assert!(message.contains(expected), "{message}");
     }
