@@ -141,9 +141,11 @@ fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, J
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
+    // A standby that has replaced a voter is still listed as a standby.
+    let is_voter = |node: NodeId| cx.membership().is_some_and(|members| members.is_voter(node));
     let former = formers.last().map(|node| ReplacedMember {
         node: *node,
-        votes: cx.listed(*node).is_none_or(|listing| listing.votes),
+        votes: is_voter(*node) || cx.listed(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
     Ok(EnrollmentResponse::Preview(former))

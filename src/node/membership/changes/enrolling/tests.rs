@@ -446,3 +446,14 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
         assert_eq!(enrollment.admissions.contains_key(&id(3)), has_successor);
     }
 }
+
+#[test]
+fn successor_inherits_the_vote_of_a_promoted_standby() {
+    let mut node = leader_with_admission(AMENDMENTS);
+    let mut listing = node.cx.listing();
+    listing.votes = false;
+    crate::node::membership::join::record_listing(&mut node.cx, id(2), listing);
+    commit(&mut node);
+    let former = ReplacedMember { node: id(2), votes: true, rack: None };
+    assert_eq!(preview(&node.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+}
