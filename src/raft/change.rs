@@ -178,9 +178,14 @@ impl Raft {
     /// Returns whether the log has an entry, not yet applied, that removes or suspends this node.
     #[must_use]
     pub fn is_removal_in_log(&self) -> bool {
+        self.has_pending_removal(self.id())
+    }
+
+    /// Returns whether the log has an entry, not yet applied, that removes or suspends `member`.
+    pub(crate) fn has_pending_removal(&self, member: NodeId) -> bool {
         let (applied, last) = (self.indexes().applied.next(), self.indexes().last);
         let removes = |entry: Entry| match entry.content {
-            Content::Change(change) => change.leavers().any(|node| node == self.id()),
+            Content::Change(change) => change.leavers().any(|node| node == member),
             Content::Command(_) => false,
         };
         self.raw.store().changes(applied, last).any(removes)

@@ -32,7 +32,7 @@ use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, LEASES, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
-use crate::raft::{Change, Entry, Position};
+use crate::raft::{Change, Entry, Position, Step};
 
 /// Size of the length field at the start of a snapshot, in bytes.
 const LENGTH_BYTES: usize = 8;
@@ -40,6 +40,8 @@ const LENGTH_BYTES: usize = 8;
 const HAS_RULES: u64 = 1 << 63;
 /// Version of the state machine that is active until the log records one.
 const FIRST_VERSION: u16 = 1;
+/// Lowest feature level at which a suspended member stays in the directory.
+const SUSPENDED_LISTED: u16 = 6;
 
 /// Renamed to [`ClusterState`].
 #[deprecated(note = "renamed to `ClusterState`")]
@@ -202,10 +204,21 @@ impl ClusterState {
     }
 
     /// Applies a membership change by deleting the removed members from the directory.
+    ///
+    /// Below feature level 6, it also deletes the suspended ones.
     pub fn apply_change(&mut self, change: &Change) {
+        let Change::Steps(steps) = change else { return };
         for node in change.leavers() {
-            self.directory.forget(node);
+            let stays_listed = self.lists_suspended_members() && steps.contains(&Step::Suspend(node));
+            if !stays_listed {
+                self.directory.forget(node);
+            }
         }
+    }
+
+    /// Returns whether a member stays in the directory when it is suspended.
+    pub(crate) fn lists_suspended_members(&self) -> bool {
+        self.metadata.feature_level() >= SUSPENDED_LISTED
     }
 
     /// Begins the next generation with `survivor`, at index `at`. [`keep_only`](Self::keep_only) must follow.
@@ -429,7 +442,6 @@ mod tests {
     use crate::cluster_state::directory::Listing;
     use crate::cluster_state::lineage::{Generation, Origin};
     use crate::cluster_state::session::seal_listing;
-    use crate::raft::Step;
 
     #[test]
     fn listing_survives_a_snapshot_and_is_removed_with_its_member() {

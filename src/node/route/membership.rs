@@ -6,6 +6,7 @@ use crate::base::machine::Machine;
 use crate::cluster_state::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};
 use crate::node::gate;
+use crate::node::membership::changes::suspend;
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
@@ -113,10 +114,8 @@ impl<S: StateMachine> Node<S> {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
             JoinStep::List(listing) => record_listing(cx, from, listing),
-            JoinStep::Suspend(change) if state.join.has_proved(from, proves) => {
-                cx.handle_raft(raft::Input::Change { id: None, change });
-            }
-            JoinStep::Suspend(_) => return state.join.challenge(cx, from, token),
+            JoinStep::Suspend if state.join.has_proved(from, proves) => suspend(cx, from, listing.address),
+            JoinStep::Suspend => return state.join.challenge(cx, from, token),
             JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
                 if !state.transfers.begin_first(cx, from) {

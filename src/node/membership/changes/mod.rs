@@ -24,7 +24,7 @@
 //! decide, and their decisions are in the directory ([`Listing::votes`]), where every later leader finds them. A
 //! leader lists a demoted member as not voting *before* it appends the demotion. In the opposite order, a leader that
 //! fails in between would leave a learner that the next leader promotes again. Later announcements of a member change
-//! only its address.
+//! only its address. From feature level 6, the listing outlasts a suspension, so the member returns in its role.
 
 pub(in crate::node) mod enrolling;
 
@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use self::enrolling::{has_last_copy, is_enrolling, review_enrollment, silence};
-use crate::base::id::{LogIndex, NodeId, PeerName, RequestId};
+use crate::base::id::{LogIndex, NodeId, PeerName, RequestId, Token};
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
@@ -169,12 +169,8 @@ impl MemberTracker {
             let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
             is_silent && **node != cx.config.id
         };
-        // A suspension deletes the listing, so nothing says whether the member voted until it announces itself again. The standby
-        // is then promoted if that lets the cluster tolerate one more failure.
-        let lacks_voter = membership.voters().len().is_multiple_of(2);
         let stays_away = |(node, since): &(&NodeId, &Instant)| {
-            let votes = cx.listed(**node).map_or(lacks_voter, |listing| listing.votes);
-            cx.now.saturating_since(**since) >= patience && votes
+            cx.now.saturating_since(**since) >= patience && is_listed_as(cx, **node, true)
         };
         let suspended = || self.suspended_since.iter().find(stays_away).map(|(node, _)| node);
         let dead =
@@ -221,7 +217,8 @@ impl MemberTracker {
             return cx.refuse_request(id, Rejection::Denied(why));
         }
         let change = Change::one(Step::AddLearner(node));
-        let listing = match cx.listed(node) {
+        // The listing of a suspended member may name the disk that it has lost.
+        let listing = match cx.listed(node).filter(|_| !is_suspended(cx, node)) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
             None => Listing::unclaimed(address, votes),
@@ -537,6 +534,28 @@ fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
     cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
 }
 
+fn is_suspended(cx: &Context, node: NodeId) -> bool {
+    cx.membership().is_some_and(|membership| membership.suspended().contains_key(&node))
+}
+
+/// Suspends a member, and first records its role in the directory.
+///
+/// A standby that has replaced a voter is still listed as a standby, and a founder may not be listed yet.
+pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
+    if cx.cluster_state.lists_suspended_members() {
+        let is_voter = cx.membership().is_some_and(|membership| membership.is_voter(node));
+        let listing = match cx.listed(node) {
+            Some(known) => Listing { votes: known.votes || is_voter, ..known.clone() },
+            None => Listing { address, token: Token::default(), votes: is_voter },
+        };
+        if decide(cx, node, listing).is_err() {
+            // The member announces itself again.
+            return;
+        }
+    }
+    cx.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Suspend(node)) });
+}
+
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
 fn invite_newcomers(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
@@ -582,7 +601,7 @@ pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Lis
     let votes = match cx.listed(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
-        Some(known) if is_member => known.votes,
+        Some(known) if is_member || is_suspended(cx, node) => known.votes,
         // A founding member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
         Some(_) | None => announced.votes,

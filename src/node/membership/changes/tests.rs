@@ -3,10 +3,12 @@
 
 use super::*;
 use crate::application::kv::KeyValue;
-use crate::base::id::{BootId, Token};
+use crate::base::id::BootId;
 use crate::base::machine::Machine as _;
 use crate::formation::Refusal;
-use crate::node::tests::{catch_up, hear, id, leader, messages, settle, told_by_2};
+use crate::node::tests::{
+    catch_up, elected, formed, formed_at, hear, id, leader, messages, settle, start, told_by_2,
+};
 use crate::node::{CallId, Input, Life, Node};
 use crate::node::{Message, Notice};
 use crate::raft::Body;
@@ -216,7 +218,6 @@ fn is_put_out(outputs: &[Output]) -> bool {
 
 #[test]
 fn removal_notice_from_a_single_peer_does_not_halt_node() {
-    use crate::node::tests::{formed, start};
     let dismissed = || Message::Dismissed { node: id(1) };
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
@@ -232,7 +233,6 @@ fn removal_notice_from_a_single_peer_does_not_halt_node() {
 
 #[test]
 fn removed_node_keeps_running_until_notified() {
-    use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     let at = raft::Position { index: LogIndex::new(2), term: crate::base::id::Term::new(2) };
@@ -248,7 +248,6 @@ fn removed_node_keeps_running_until_notified() {
 #[test]
 fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     use crate::node::LinkState;
-    use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
     let name = "node2:9093".parse().unwrap();
     node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
@@ -323,10 +322,8 @@ fn successors(outputs: &[Output]) -> Vec<NodeId> {
 
 /// A fourth member, which stands by.
 fn with_standby(node: &mut Node<KeyValue>) {
-    let listing = Listing { votes: false, ..listing(4, 5) };
-    for _ in 0..2 {
-        announce(node, 4, Message::Announce { listing: listing.clone(), life: Life::New, proves: None });
-    }
+    decide(&mut node.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
+    commit(node, Step::AddLearner(id(4)));
     assert!(node.membership().unwrap().learners().contains(&id(4)));
 }
 
@@ -491,19 +488,77 @@ fn commit(node: &mut Node<KeyValue>, step: Step) {
     catch_up(node);
 }
 
+fn leader_of_three_at(level: u16) -> Node<KeyValue> {
+    let mut node = elected(start(formed_at(level), Instant::ORIGIN));
+    node.cx.config.limits.replace_after = Duration::from_secs(3);
+    catch_up(&mut node);
+    with_third_voter(&mut node);
+    node
+}
+
+/// Node 3 reports a damaged disk, and confirms it.
+fn suspend_third(node: &mut Node<KeyValue>) {
+    let outputs = announce(node, 3, says(3, 5, Life::Damaged, None));
+    let [Notice::Prove(question)] = notices(&outputs)[..] else { panic!("{outputs:?}") };
+    announce(node, 3, says(3, 5, Life::Damaged, Some(question)));
+    assert!(is_suspended(&node.cx, id(3)));
+}
+
 #[test]
-fn standby_replaces_a_suspended_voter_but_no_suspended_learner() {
-    for (suspended, voters) in [(3, [1, 2, 4]), (5, [1, 2, 3])] {
-        let mut node = leader_of_three();
-        node.cx.config.limits.replace_after = Duration::from_secs(3);
-        announce(&mut node, 3, says(3, 0, Life::Member, None));
+fn standby_replaces_a_suspended_voter_however_it_was_listed() {
+    for listed in [Some(true), Some(false), None] {
+        let mut node = leader_of_three_at(6);
+        if let Some(votes) = listed {
+            decide(&mut node.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
+            pass(&mut node, Duration::from_millis(20), &[]);
+        }
         with_standby(&mut node);
-        commit(&mut node, Step::AddLearner(id(5)));
-        commit(&mut node, Step::Suspend(id(suspended)));
-        let running = [voters[2], 4];
-        pass(&mut node, Duration::from_secs(2), &running);
-        assert!(node.membership().unwrap().suspended().contains_key(&id(suspended)));
-        pass(&mut node, Duration::from_secs(2), &running);
-        assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from(voters.map(id)));
+        suspend_third(&mut node);
+        pass(&mut node, Duration::from_secs(2), &[4]);
+        assert!(is_suspended(&node.cx, id(3)));
+        pass(&mut node, Duration::from_secs(2), &[4]);
+        assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from([1, 2, 4].map(id)), "{listed:?}");
+        assert_eq!(node.cx.listed(id(3)), None);
+    }
+}
+
+#[test]
+fn standby_does_not_replace_a_suspended_learner() {
+    for level in [5, 6] {
+        let mut node = leader_of_three_at(level);
+        with_standby(&mut node);
+        commit(&mut node, Step::Demote(id(3)));
+        suspend_third(&mut node);
+        pass(&mut node, Duration::from_secs(4), &[4]);
+        assert!(is_suspended(&node.cx, id(3)), "level {level}");
+    }
+}
+
+#[test]
+fn demotion_outlasts_a_suspension_from_level_6() {
+    for (level, votes) in [(5, true), (6, false)] {
+        let mut node = leader_of_three_at(level);
+        announce(&mut node, 3, says(3, 0, Life::Member, None));
+        change(&mut node, vec![Step::Demote(id(3))]);
+        catch_up(&mut node);
+        suspend_third(&mut node);
+        assert_eq!(listing_of(&node.cx, id(3), &listing(3, 5)), Listing { votes, ..listing(3, 5) });
+    }
+}
+
+#[test]
+fn member_is_not_listed_behind_its_removal() {
+    for is_joint in [false, true] {
+        let mut node = leader_of_three();
+        if is_joint {
+            change(&mut node, vec![Step::Remove(id(3)), Step::Demote(id(2))]);
+            catch_up(&mut node);
+            assert!(node.membership().unwrap().is_joint());
+        } else {
+            change(&mut node, vec![Step::Remove(id(3))]);
+        }
+        announce(&mut node, 3, says(3, 0, Life::Member, None));
+        assert!(node.cx.was_removed(id(3)));
+        assert_eq!(node.cx.listed(id(3)), None, "it would never register for a higher feature level");
     }
 }

@@ -72,7 +72,7 @@ pub(in crate::node) enum JoinStep {
     Nothing,
     List(Listing),
     Change(Change),
-    Suspend(Change),
+    Suspend,
     SendSnapshot,
     HandOver,
     Refuse(Refusal),
@@ -393,7 +393,7 @@ fn join_step_for_other_disk(
         return JoinStep::Nothing;
     }
     match raft.check_change(&suspend) {
-        Ok(_) => JoinStep::Suspend(suspend),
+        Ok(_) => JoinStep::Suspend,
         Err(ChangeError::UnderWay) => JoinStep::Nothing,
         Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
     }
@@ -401,7 +401,10 @@ fn join_step_for_other_disk(
 
 /// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
 pub(in crate::node) fn record_listing(cx: &mut Context, node: NodeId, listing: Listing) {
-    if cx.listed(node) != Some(&listing) {
+    // Nothing would delete a listing that follows the removal of its member.
+    let is_leaving =
+        |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);
+    if cx.listed(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
         let entry = seal_listing(cx.cluster_time(), node, listing);
         cx.handle_raft(raft::Input::Note(entry));
     }
