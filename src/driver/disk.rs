@@ -5,6 +5,7 @@
 
 use core::future::Future;
 use core::pin::Pin;
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tokio::sync::{mpsc, oneshot};
@@ -108,6 +109,9 @@ pub trait Disk {
 /// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
 /// run on their own threads, and those of the state machine share one.
 ///
+/// A panic of the store fails all of its operations. It is first reported as a failed write, which halts the node. If no
+/// write is in flight, that completion has the default ID.
+///
 /// Inside [`run_dedicated`](super::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
     /// `None` once closed.
@@ -122,6 +126,10 @@ pub struct ThreadDisk {
     gone: oneshot::Receiver<()>,
     is_gone: bool,
     in_flight: Option<WriteId>,
+    /// Reads in flight. They complete in this order.
+    reads: VecDeque<ReadId>,
+    /// Whether the storage thread has a snapshot to save.
+    is_saving: bool,
     /// Result of the check for room that is in progress.
     room: Option<oneshot::Receiver<bool>>,
     /// Thread of the state machine, from its first job on.
@@ -150,6 +158,8 @@ impl ThreadDisk {
             gone,
             is_gone: false,
             in_flight: None,
+            reads: VecDeque::new(),
+            is_saving: false,
             room: None,
             executor: None,
             pool: Some(Pool::start()?),
@@ -184,6 +194,21 @@ impl ThreadDisk {
         };
         if timeout(STOP_TIMEOUT, stopped).await.is_err() {
             tracing::warn!("the node stops while its state machine is still in a call");
+        }
+    }
+
+    /// Returns the next failure to report after the storage thread has ended.
+    fn next_failure(&mut self) -> Option<Completion> {
+        let (place, reason) = ("the storage thread".to_owned(), "it has panicked".to_owned());
+        let error = StorageError::Failed { place, reason };
+        let is_reported = core::mem::replace(&mut self.is_gone, true);
+        // The node would take a failed read for damage, and continue without a store.
+        if !is_reported || self.in_flight.is_some() {
+            return Some(Completion::Written(self.in_flight.unwrap_or_default(), Err(error)));
+        }
+        match self.reads.front() {
+            Some(id) => Some(Completion::Read(*id, Err(error))),
+            None => self.is_saving.then_some(Completion::Saved(Err(error))),
         }
     }
 
@@ -236,6 +261,7 @@ impl Disk for ThreadDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
+        self.reads.push_back(id);
         self.send(StorageCommand::Read(id, read));
     }
 
@@ -246,7 +272,10 @@ impl Disk for ThreadDisk {
                     let _ = self.outbox.send(lost("it has ended"));
                 }
             }
-            None => self.send(StorageCommand::Save(snapshot)),
+            None => {
+                self.is_saving = true;
+                self.send(StorageCommand::Save(snapshot));
+            }
         }
     }
 
@@ -298,19 +327,17 @@ impl Disk for ThreadDisk {
         let done = tokio::select! {
             biased;
             done = self.results.recv() => done,
-            () = gone, if self.in_flight.is_some() => None,
+            () = gone, if self.thread.is_some() || self.in_flight.is_some() => None,
         };
-        let completion = match (done, self.in_flight) {
-            (Some(completion), _) => completion,
-            (None, None) => return core::future::pending().await,
-            (None, Some(id)) => {
-                self.is_gone = true;
-                let (place, reason) = ("the storage thread".to_owned(), "it has panicked".to_owned());
-                Completion::Written(id, Err(StorageError::Failed { place, reason }))
-            }
+        let Some(completion) = done.or_else(|| self.next_failure()) else {
+            // Snapshot jobs have their own threads.
+            return self.results.recv().await.expect("the disk has a sender");
         };
-        if matches!(completion, Completion::Written(..)) {
-            self.in_flight = None;
+        match completion {
+            Completion::Written(..) => self.in_flight = None,
+            Completion::Read(..) => _ = self.reads.pop_front(),
+            Completion::Saved(_) => self.is_saving = false,
+            Completion::Built(_) => {}
         }
         completion
     }

@@ -28,7 +28,8 @@ impl Storage for Hanging {
         self.outcomes.recv().unwrap()()
     }
 
-    fn read(&mut self, _: &Read) -> Result<Vec<Batch>, StorageError> {
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        assert!(read.bytes > 0, "a bug in the store");
         Ok(Vec::new())
     }
 
@@ -105,6 +106,26 @@ fn every_write_after_a_panic_of_the_store_fails() {
         assert_eq!(tokio::time::timeout(IDLE_TIME, failure(&mut disk)).await, Ok(first));
     };
     run_dedicated(test).unwrap();
+}
+
+#[tokio::test]
+async fn panic_during_a_read_is_reported_without_a_write() {
+    let store = Hanging { hangs: mpsc::unbounded_channel().0, outcomes: channel().1 };
+    let mut disk = ThreadDisk::start(store).unwrap();
+    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    for (id, bytes) in [(1, 1), (2, 0), (3, 1)] {
+        disk.read(ReadId::new(id), Read { partition, from: Offset::new(0), until: Offset::new(1), bytes });
+    }
+    let reported = async {
+        assert!(matches!(disk.completed().await, Completion::Read(_, Ok(_))));
+        assert!(failure(&mut disk).await.contains("panicked"));
+        for expected in [2, 3].map(ReadId::new) {
+            assert!(matches!(disk.completed().await, Completion::Read(id, Err(_)) if id == expected));
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), reported).await.unwrap();
+    tokio::time::timeout(Duration::ZERO, disk.completed()).await.unwrap_err();
+    disk.close().await;
 }
 
 #[test]
