@@ -156,6 +156,24 @@ impl Credentials {
         self.sender
     }
 
+    /// Removes the CAs from the chain that lead to no trusted one, because the reader of a single file would trust them.
+    pub(in crate::quic) fn trim_chain(&mut self) {
+        // Like the verifier, this ignores the IDs of keys.
+        let is_below = |certificate: &[u8], other: &[u8]| {
+            let both = parse(certificate).zip(parse(other));
+            both.is_some_and(|(certificate, other)| certificate.issuer().as_raw() == other.subject().as_raw())
+        };
+        let mut trusted = self.authorities.clone();
+        let mut unneeded = self.chain[1..].to_vec();
+        while let Some(position) =
+            unneeded.iter().position(|ca| trusted.iter().any(|other| ca == other || is_below(ca, other)))
+        {
+            trusted.push(unneeded.remove(position));
+        }
+        let intermediates = self.chain.split_off(1);
+        self.chain.extend(intermediates.into_iter().filter(|ca| trusted.contains(ca)));
+    }
+
     /// Returns the text of one file with everything.
     pub(crate) fn to_pem(&self) -> String {
         let mut distinct = Vec::new();
@@ -598,6 +616,27 @@ mod tests {
             issued.chain.truncate(length);
             assert_ne!(issued, whole);
             assert_eq!(issued.trusted_by(&whole).unwrap(), whole);
+        }
+    }
+
+    #[test]
+    fn single_file_trusts_no_ca_above_those_of_the_cluster() {
+        let key = || KeyPair::generate().unwrap();
+        let root = rcgen::CertifiedIssuer::self_signed(authority("root"), key()).unwrap();
+        let middle = rcgen::CertifiedIssuer::signed_by(authority("middle"), key(), &root).unwrap();
+        let (own_key, folder) = (key(), tempfile::tempdir().unwrap());
+        let own = authority("issuing").signed_by(&own_key, &middle).unwrap();
+        let all = [own.der().clone(), middle.der().clone(), root.der().clone()];
+        fs::write(folder.path().join("ca.pem"), certificates_in_pem(&all)).unwrap();
+        fs::write(folder.path().join("ca.key"), own_key.serialize_pem()).unwrap();
+        let issued = client(&Authority::read(folder.path()).unwrap(), "shop.client", 1 << 33);
+        let path = folder.path().join("client.pem");
+        for (level, trusted) in all.iter().enumerate() {
+            let cluster = Credentials { authorities: vec![trusted.clone()], ..issued.clone() };
+            issued.clone().trusted_by(&cluster).unwrap().write(&path, &path).unwrap();
+            let found = Credentials::read(&path, &path, &path).unwrap();
+            found.verify().unwrap();
+            assert_eq!(all.iter().rposition(|ca| found.authorities.contains(ca)), Some(level));
         }
     }
 }

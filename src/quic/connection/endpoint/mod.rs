@@ -404,7 +404,7 @@ impl Credentials {
 
     /// Makes new credentials trust exactly the CAs that `others` trust, and verifies that those accept the certificate.
     ///
-    /// If an intermediate CA has issued it, that CA's certificate joins the chain.
+    /// If an intermediate CA has issued it, that CA's certificate joins the chain. CAs above the trusted ones leave it.
     ///
     /// # Errors
     ///
@@ -416,6 +416,7 @@ impl Credentials {
                 self.chain.push(issuer);
             }
         }
+        self.trim_chain();
         self.verify().map(|()| self)
     }
 }
