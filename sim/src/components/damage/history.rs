@@ -23,6 +23,7 @@ pub(super) const QUIET: PartitionId = PartitionId { topic: TopicId::new(8), numb
 /// Batches in the order of their partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
 
+#[derive(Clone)]
 pub(super) struct History {
     pub(super) life: Life,
     /// The state before the last write, while a crash can undo that write.

@@ -11,6 +11,7 @@
 //! error needs damage that is severe enough to explain it.
 
 mod backups;
+mod crashes;
 mod faults;
 mod history;
 mod layout;

@@ -7,7 +7,7 @@ use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use super::faults::{Fault, Faults, Severity};
 use super::marks::Mark;
 use super::run::Run;
-use super::{layout, offline, probes};
+use super::{crashes, layout, offline, probes};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
@@ -38,6 +38,9 @@ pub(super) fn play(run: &mut Run) {
     let faults = Faults { kinds, lacks_seals, ..Faults::default() };
     let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
     node.fill().expect("the disk is intact");
+    if segment_bytes == SEGMENT_BYTES {
+        crashes::play(node.run, &node.disk);
+    }
     for number in 1..=PROCESSES {
         let Some(mut store) = node.start() else {
             return offline::quarantine(node.run, &node.disk, &node.faults);

@@ -1,0 +1,79 @@
+//! Two crashes in a row, at every pair of points, on copies of an intact directory.
+//!
+//! A random crash rarely hits a short phase, such as the rotation of a segment, and a second fault almost never follows it.
+
+use rivven_cluster::driver::{ReadOnly, Storage, StorageError};
+
+use super::history::History;
+use super::layout;
+use super::offline::resume;
+use super::run::Run;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::folder::SimFolder;
+use crate::kit::runtime::choice::pick;
+
+/// Maximum number of segments in a store that is examined, because each pair of points replays all of them.
+const SEGMENTS_MAX: usize = 3;
+
+#[derive(Clone, Copy, Debug)]
+enum Operation {
+    Advance,
+    Append { bytes: usize },
+    Install,
+    Tidy,
+}
+
+/// Interrupts a drawn write, and then the maintenance of the next process.
+pub(super) fn play(run: &mut Run, disk: &SimFolder) {
+    if layout::names(disk, "log-").len() > SEGMENTS_MAX {
+        return;
+    }
+    let append = Operation::Append { bytes: 4096 << run.probes.below(3) };
+    let write = *pick(&mut run.probes, &[Operation::Advance, Operation::Install, append, append]);
+    let mut history = run.history.clone();
+    history.life.take_saved();
+    interrupt(run, disk, &history, &[write, Operation::Tidy]).expect("a crash does not damage a store");
+}
+
+/// Crashes at each point of the first operation, and continues from each result with the other operations.
+fn interrupt(
+    run: &mut Run,
+    disk: &SimFolder,
+    history: &History,
+    operations: &[Operation],
+) -> Result<(), StorageError> {
+    let Some((operation, later)) = operations.split_first() else { return Ok(()) };
+    lose_segment(run, disk, history);
+    for point in 0.. {
+        let (copy, mut history) = (disk.duplicate(), history.clone());
+        let mut store = resume(copy.attach())?;
+        copy.settle();
+        match *operation {
+            Operation::Advance => history.advance(&mut store)?,
+            Operation::Append { bytes } => history.append(&mut store, 1, bytes)?,
+            Operation::Install => history.install(&mut store, 0)?,
+            Operation::Tidy => _ = store.tidy()?,
+        }
+        if point > copy.pending() {
+            break;
+        }
+        let cut = *pick(&mut run.probes, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        run.narrate(format_args!("{operation:?} on a copy ends after {point} changes: {cut:?}"));
+        copy.cut_after(point, cut, &mut run.probes);
+        history.check_start(&resume(ReadOnly(copy.attach()))?.recover()?);
+        interrupt(run, &copy, &history, later)?;
+    }
+    Ok(())
+}
+
+/// Checks that a store without one of its earlier segments is rejected, unless it no longer needs that segment.
+fn lose_segment(run: &Run, disk: &SimFolder, history: &History) {
+    for name in layout::names(disk, "log-").iter().rev().skip(1) {
+        run.narrate(format_args!("a copy loses {name}"));
+        let copy = disk.duplicate();
+        layout::remove(&copy, name);
+        if let Ok(found) = resume(ReadOnly(copy)).and_then(|mut store| store.recover()) {
+            history.clone().check_start(&found);
+        }
+    }
+}
