@@ -8,7 +8,7 @@
 //! the entry. Until the leader has applied that change, the previous membership counts. A membership change itself is
 //! committed by the membership that precedes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::node::Durable;
@@ -26,8 +26,8 @@ pub struct Committed {
     log: BTreeMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
     judged: BTreeMap<u64, LogIndex>,
-    /// Learners that were demoted from voters.
-    demoted: BTreeSet<NodeId>,
+    /// Learners that were demoted from voters, and whether each was suspended since.
+    demoted: BTreeMap<NodeId, bool>,
     /// Entries that were committed since the last call of [`Committed::take_news`].
     news: Vec<Position>,
 }
@@ -78,9 +78,11 @@ impl Committed {
         self.members.iter().find(|(_, members)| members.removed().contains(&node)).map(|(index, _)| *index)
     }
 
-    /// Checks whether a node was demoted from voter to learner and not promoted since.
-    pub fn is_demoted(&self, node: NodeId) -> bool {
-        self.demoted.contains(&node)
+    /// Checks whether a node was demoted from voter to learner and not promoted since, in a cluster at this feature level.
+    pub fn is_demoted(&self, node: NodeId, level: u16) -> bool {
+        /// Lowest feature level at which a demotion outlasts a suspension.
+        const KEEPS_ROLES: u16 = 6;
+        self.demoted.get(&node).is_some_and(|was_suspended| !was_suspended || level >= KEEPS_ROLES)
     }
 
     /// Checks the entries that `node` has committed. `commit` is its commit index, limited to the entries on its own
@@ -142,8 +144,11 @@ impl Committed {
         let Some(change) = logs.change(at) else { return };
         if let Ok(members) = self.members().after(change, at.term) {
             self.members.insert(at.index, members);
-            self.demoted.extend(change.demoted());
-            for node in change.promoted().chain(change.leavers()) {
+            self.demoted.extend(change.demoted().map(|node| (node, false)));
+            for node in change.leavers() {
+                self.demoted.entry(node).and_modify(|was_suspended| *was_suspended = true);
+            }
+            for node in change.promoted() {
                 self.demoted.remove(&node);
             }
         }

@@ -47,8 +47,11 @@ impl Checkers {
         }
         let members = self.committed.members();
         let has_its_place = |node: u64| {
-            let votes =
-                |id| members.voters().contains(&id) || !shape.votes(node) || self.committed.is_demoted(id);
+            let votes = |id| {
+                members.voters().contains(&id)
+                    || !shape.votes(node)
+                    || self.committed.is_demoted(id, self.feature_level())
+            };
             NodeId::new(node).is_some_and(|id| members.contains(id) && votes(id))
         };
         if members.is_joint() {

@@ -2,10 +2,17 @@
 //!
 //! The [tenants](crate::cluster::workload::tenants) test what the policy permits.
 
+use core::ops::Bound;
+
 use rivven_cluster::access::{Access, Grant, Principal, Resource, Revocation};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::quic::SessionStatus;
 use rivven_cluster::session::SessionSelector;
 
 use super::caller::{Caller, Made};
+use crate::cluster::checkers::When;
+use crate::cluster::workload::stage::Actor;
 
 pub(super) async fn call(caller: &mut Caller) -> Made {
     let absent: Principal = "absent.client".parse().expect("a valid name");
@@ -25,6 +32,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             actor.require(!is_seen, is_seen);
         }
         3 | 4 if actor.shape().uses_transactions() => {
+            let began = actor.moment().committed;
             let sessions = caller.privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
             if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
                 let meanwhile = actor.meanwhile();
@@ -39,13 +47,29 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                     )
                 });
             }
-            actor.claim(meanwhile, sessions, |sessions, state| {
-                Some(sessions.iter().map(|it| (&it.id, &it.lifetime)).eq(state.sessions.as_ref()?.iter()))
-            });
+            claim_sessions(actor, began, &sessions);
         }
         _ => change(caller, absent).await?,
     }
     Some(())
+}
+
+/// Claims each page of a list by itself, because the list "takes several reads, and is no snapshot".
+fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
+    let length = actor.shape().knobs.get(&Knob::ScanKeys).map_or(usize::MAX, |keys| keys.get().into());
+    let mut after = LogIndex::default();
+    for page in sessions.chunks(length) {
+        let last = page[page.len() - 1].id;
+        let end = if page.len() < length { Bound::Unbounded } else { Bound::Included(last) };
+        actor.claim(When::Since(began), page.to_vec(), move |page, state| {
+            let open = state.sessions.as_ref()?.range((Bound::Excluded(after), end));
+            Some(page.iter().map(|it| (&it.id, &it.lifetime)).eq(open))
+        });
+        after = last;
+    }
+    actor.claim(When::Since(began), ("no session after", after), move |_, state| {
+        Some(state.sessions.as_ref()?.keys().all(|id| *id <= after || *id > began))
+    });
 }
 
 async fn change(caller: &Caller, name: Principal) -> Made {
