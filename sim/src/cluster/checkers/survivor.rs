@@ -34,6 +34,10 @@ impl Survivor {
             };
             self.awaited = metadata.all_partitions().map(|(id, _)| id).filter(|id| !is_missing(id)).collect();
         }
+        // A new node has no metadata yet. That does not mean that the partitions were deleted.
+        if metadata.nodes().next().is_none() {
+            return Ok(());
+        }
         let mut forced = None;
         self.awaited.retain(|id| match metadata.partition(*id) {
             Some(partition) if partition.leader.is_some() => {
@@ -90,6 +94,7 @@ mod tests {
         }
         let mut held = survivor(&metadata, vec![]);
         let mut missing = survivor(&metadata, vec![("t".to_owned(), 0)]);
+        assert_eq!(held.settled(4, &Metadata::default()), Ok(()), "a new node");
         assert_eq!((held.unled(), missing.unled()), (Some(partition), None));
         let record = metadata.node(id(1)).unwrap().clone();
         let applied = LogIndex::new(100);
