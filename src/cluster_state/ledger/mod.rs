@@ -431,6 +431,11 @@ fn reject_unsupported_level(
     directory: &Directory,
 ) -> Option<Refusal> {
     let Command::SetFeatureLevel { to, .. } = command else { return None };
+    // A suspended member may stay listed without a registration. Clients before 0.1.3 request level 3 for their first lease,
+    // and would fail on this refusal.
+    if metadata.feature_level() >= SUSPENDED_LISTED.max(*to) {
+        return None;
+    }
     let (node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;
     Some(Refusal::NodeLacksFeatures { node, features: 0, level: *to })
 }
@@ -438,10 +443,11 @@ fn reject_unsupported_level(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::{Term, Token};
+    use crate::base::id::{BootId, Term, Token};
     use crate::cluster_state::directory::Listing;
     use crate::cluster_state::lineage::{Generation, Origin};
     use crate::cluster_state::session::seal_listing;
+    use crate::partition::metadata::command::Registration;
 
     #[test]
     fn listing_survives_a_snapshot_and_is_removed_with_its_member() {
@@ -540,6 +546,25 @@ mod tests {
         let refusal = Refusal::NodeLacksFeatures { node, features: 0, level: 2 };
         assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer == Err(refusal)));
         assert_eq!(ledger.metadata().feature_level(), 1);
+    }
+
+    #[test]
+    fn unregistered_node_blocks_only_a_higher_level_from_level_6() {
+        let [registered, suspended] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let address: PeerName = "node:1".parse().unwrap();
+        let mut directory = Directory::default();
+        directory.list(suspended, Listing { address: address.clone(), token: Token::new(7), votes: true });
+        let raise = |to| Command::SetFeatureLevel { from: 1, to };
+        for (level, to, is_refused) in [(5, 3, true), (6, 3, false), (6, 6, false), (6, 7, true)] {
+            let node = Registration::new(registered, Token::default(), BootId::new(1), address.clone());
+            let register = Command::RegisterNode(Registration { features: level, ..node });
+            let mut metadata = Metadata::default();
+            for (index, command) in (1..).zip([register, raise(level)]) {
+                metadata.replay(LogIndex::new(index), &command).0.unwrap();
+            }
+            let refusal = reject_unsupported_level(&raise(to), &metadata, &directory);
+            assert_eq!(refusal.is_some(), is_refused, "from {level} to {to}");
+        }
     }
 
     #[test]
