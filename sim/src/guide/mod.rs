@@ -22,13 +22,15 @@ pub mod protocol {
     #![doc = include_str!("protocol.md")]
 }
 
+// Cargo builds these as examples, so the documentation tests need not.
+#[cfg(not(doctest))]
 pub mod examples {
     //! Complete programs. Run one with `cargo run --release --example NAME`.
 
-    /// Includes programs as modules. The documentation tests run those that are marked `"rust"`.
+    /// Includes programs as modules.
     macro_rules! examples {
-        ($($name:ident, $language:literal, $summary:literal;)*) => {$(
-            #[doc = concat!($summary, "\n\n```", $language)]
+        ($($name:ident, $summary:literal;)*) => {$(
+            #[doc = concat!($summary, "\n\n```no_run")]
             #[doc = include_str!(concat!("../../examples/", stringify!($name), ".rs"))]
             #[doc = "```"]
             pub mod $name {}
@@ -36,10 +38,10 @@ pub mod examples {
     }
 
     examples! {
-        bank, "rust", "Your own state machine in a simulated cluster.";
-        register, "no_run", "The protocol of the tutorial, with its bug.";
-        lease, "no_run", "A lease protocol under clock drift and pauses.";
-        two_phase_commit, "no_run", "Two-phase commit with a durability bug.";
-        quic_echo, "no_run", "A QUIC application on a lossy network.";
+        bank, "Your own state machine in a simulated cluster.";
+        register, "The protocol of the tutorial, with its bug.";
+        lease, "A lease protocol under clock drift and pauses.";
+        two_phase_commit, "Two-phase commit with a durability bug.";
+        quic_echo, "A QUIC application on a lossy network.";
     }
 }

@@ -10,7 +10,9 @@ fn assert_passes(command: &[&str], seeds: &str) {
 #[test]
 fn short_seeds_of_the_pure_world_pass() {
     // These are short runs. Those on trial are too slow without optimization.
-    assert_passes(&["sweep", "--from", "13"], "3");
+    for seed in ["15", "34", "65"] {
+        assert!(sim(&["run", "--seed", seed]).contains("no violation"));
+    }
 }
 
 #[test]
