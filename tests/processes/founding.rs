@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::commands::{certs, send_signal};
+use crate::commands::{certs, send_signal, succeeds};
 use crate::support::{Nodes, PATIENCE, text};
 
 const ALONE: &str = "  partitioning: { replication_factor: 1 }\n";
@@ -27,6 +27,20 @@ impl Nodes {
         }
         nodes.until_status(2, |status| voters(status) == [1, 2, 3]);
         nodes
+    }
+
+    /// Sends a signal to these nodes, and then waits.
+    fn signal_and_wait(&self, signal: &str, nodes: &[u64], millis: u64) {
+        for node in nodes {
+            send_signal(self.processes[node].id(), signal);
+        }
+        std::thread::sleep(Duration::from_millis(millis));
+    }
+
+    /// Kills node 1, and deletes its data directory.
+    fn wipe_founder(&mut self) {
+        self.kill(1);
+        std::fs::remove_dir_all(self.data(1)).expect("it is ours");
     }
 
     /// Runs a `topic` command on the cluster of a node.
@@ -68,17 +82,40 @@ fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
         std::fs::remove_file(folder.join(file)).expect("it is ours");
     }
     certs(folder);
-    for (signal, millis) in [("-STOP", 1500), ("-CONT", 30)] {
-        send_signal(nodes.processes[&1].id(), signal);
-        std::thread::sleep(Duration::from_millis(millis));
-    }
+    nodes.signal_and_wait("-STOP", &[1], 1500);
+    nodes.signal_and_wait("-CONT", &[1], 30);
     assert_wiped_founder_is_rejected(nodes);
 }
 
-fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
-    nodes.kill(1);
-    std::fs::remove_dir_all(nodes.data(1)).expect("it is ours");
+/// The members read the last acknowledgements of the old process late, which extends their idle timeouts. Their renewal then
+/// connects them to the new process, while their lanes still wait for the old one.
+#[test]
+fn founding_node_bootstraps_no_second_cluster_after_disk_loss_during_a_renewal() {
+    let mut nodes = Nodes::founded_by_one();
+    nodes.signal_and_wait("-STOP", &[1], 550);
+    nodes.signal_and_wait("-STOP", &[2, 3], 0);
+    nodes.signal_and_wait("-CONT", &[1], 200);
+    nodes.wipe_founder();
+    let folder = nodes.folder.path().display().to_string();
+    for node in 1..=3 {
+        for extension in ["pem", "key"] {
+            std::fs::remove_file(format!("{folder}/node-{node}.{extension}")).expect("it is ours");
+        }
+    }
+    succeeds(&["certs", "--cluster", "prod", "--out", &folder, "--nodes", "1,2,3"]);
+    std::thread::sleep(Duration::from_millis(900));
+    nodes.signal_and_wait("-CONT", &[2, 3], 0);
     nodes.run(1);
+    assert_founder_is_rejected(&nodes);
+}
+
+fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
+    nodes.wipe_founder();
+    nodes.run(1);
+    assert_founder_is_rejected(&nodes);
+}
+
+fn assert_founder_is_rejected(nodes: &Nodes) {
     let refused = nodes.until_status(1, |status| !status["refusal"].is_null());
     assert!(refused["refusal"]["DiskWiped"].is_object(), "{refused:#}");
     let still = nodes.until_status(2, |status| status["raft"]["leader"].is_u64());
