@@ -43,7 +43,7 @@
 //! listed peer can warn it, but the other members keep dialing it and send it greetings. A `Fresh` node therefore waits
 //! for [`LISTENING_TIME`] before it pledges, which is longer than the interval between a member's attempts to reach it.
 //! A message from a member restarts the wait. If the message identifies the member's cluster, it has the same effect as
-//! one from a listed peer.
+//! one from a listed peer. A pause of the process also restarts the wait, because a paused node answers no handshake.
 //!
 //! The members may dial the wrong host: a node that restarts elsewhere gets a new IP address, and DNS caches return the
 //! old one for some time. A node can therefore be configured to [verify its address](Formation::proving_address) by
@@ -83,6 +83,10 @@ pub const LISTENING_TIME: Duration = Duration::from_millis(2500);
 ///
 /// Kubernetes caches DNS records for 30 s.
 pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
+/// Delay of a timer above which the process counts as paused.
+const LATENESS_MAX: Duration = Duration::from_millis(250);
+/// Number of pauses that restart the wait. Further ones do not, so that a host that is always slow still bootstraps.
+const PAUSES_MAX: u8 = 8;
 /// Shortest interval between two greetings to a peer.
 const GREETING_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Longest interval between two greetings to a peer.
@@ -212,6 +216,8 @@ pub struct Formation {
     listening_time: Duration,
     /// End of the wait for members of an earlier cluster.
     listens_until: Instant,
+    /// Number of pauses that may still restart that wait.
+    pauses_left: u8,
     refusal: Option<Refusal>,
     now: Instant,
     greet_at: Instant,
@@ -250,6 +256,7 @@ impl Formation {
             cache_time: Duration::ZERO,
             listening_time: LISTENING_TIME,
             listens_until: now + LISTENING_TIME,
+            pauses_left: 0,
             refusal: None,
             now,
             greet_at: now,
@@ -324,6 +331,31 @@ impl Formation {
             self.listens_until = self.listens_until.max(now + self.listening_time);
             self.advance();
         }
+    }
+
+    /// Lets pauses restart the wait. It is not the default, because a caller may skip the wait with one jump in time.
+    pub(crate) fn detect_pauses(&mut self) {
+        self.pauses_left = PAUSES_MAX;
+    }
+
+    /// Returns whether a pause would restart the wait. A node with peers relies on their answers, and not on silence.
+    pub(crate) fn watches_for_pauses(&self) -> bool {
+        self.is_listening() && self.peers.is_empty() && self.pauses_left > 0
+    }
+
+    /// Restarts the wait if a timer of the node is so late that the process must have been paused.
+    ///
+    /// DNS caches expire during a pause, too, so the wait for them does not restart.
+    pub(crate) fn note_lateness(&mut self, now: Instant, lateness: Duration) {
+        let until = now + self.listening_time;
+        if self.watches_for_pauses() && lateness > LATENESS_MAX && until > self.listens_until {
+            self.pauses_left -= 1;
+            self.listens_until = until;
+        }
+    }
+
+    fn is_listening(&self) -> bool {
+        self.standing == FormationState::Fresh && self.recording.is_none() && self.now < self.listens_until
     }
 
     /// Returns the persisted bootstrap state.
@@ -682,9 +714,7 @@ impl Machine for Formation {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let listens = self.standing == FormationState::Fresh
-            && self.recording.is_none()
-            && self.now < self.listens_until;
+        let listens = self.is_listening();
         self.greets_at().into_iter().chain(listens.then_some(self.listens_until)).min()
     }
 }

@@ -156,6 +156,8 @@ pub type Survivor = ForcedRecovery;
 /// - While the node [accepts only deletions](Node::accepts_only_deletions), it checks the disk every few seconds.
 /// - After [`Input::Leave`], it waits for [`has_left`](Node::has_left), with a timeout.
 ///
+/// Unlike a [`NodeMachine`], the node counts a pause of its process toward the [`founding_delay`](Limits::founding_delay).
+///
 /// The node answers every query at once, so watches and lock waiters poll in a busy loop unless the driver holds a reply for
 /// which [`StateMachine::waits_for`] returns a prefix. It releases that query after a few seconds, or when
 /// [`changed_keys`](StateMachine::changed_keys) has a key with the prefix or returns `None`, and answers it with
@@ -340,6 +342,12 @@ impl<S: StateMachine> Node<S> {
 
     fn note_time(&mut self, now: Instant) {
         assert!(now >= self.cx.now, "time went back from {} to {now}", self.cx.now);
+        if self.cx.formation.watches_for_pauses()
+            && let Some(due) = self.next_deadline()
+        {
+            // The delay up to the last call has been counted already.
+            self.cx.formation.note_lateness(now, now.saturating_since(due.max(self.cx.now)));
+        }
         self.cx.now = now;
     }
 

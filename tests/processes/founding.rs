@@ -109,6 +109,19 @@ fn founding_node_bootstraps_no_second_cluster_after_disk_loss_during_a_renewal()
     assert_founder_is_rejected(&nodes);
 }
 
+/// The members pause first and resume last, so they cannot reach the founder before its original wait has ended.
+#[test]
+fn paused_founding_node_bootstraps_no_second_cluster_after_disk_loss() {
+    let mut nodes = Nodes::founded_by_one();
+    nodes.signal_and_wait("-STOP", &[2, 3], 0);
+    nodes.wipe_founder();
+    nodes.run(1);
+    nodes.until_status(1, |_| true);
+    nodes.signal_and_wait("-STOP", &[1], 3000);
+    nodes.signal_and_wait("-CONT", &[1, 2, 3], 0);
+    assert_founder_is_rejected(&nodes);
+}
+
 fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
     nodes.wipe_founder();
     nodes.run(1);

@@ -202,6 +202,12 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S> Node<S> {
+    /// Makes a pause restart the wait before a bootstrap, as [`NodeMachine`](crate::node::NodeMachine) does.
+    #[doc(hidden)]
+    pub fn detect_pauses(&mut self) {
+        self.cx.formation.detect_pauses();
+    }
+
     /// Makes queries wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
     #[doc(hidden)]
     pub fn hold_queries(&mut self) {

@@ -166,6 +166,7 @@ impl<S: StateMachine> NodeMachine<S> {
     #[must_use]
     pub fn new(mut node: Node<S>) -> NodeMachine<S> {
         node.hold_queries();
+        node.detect_pauses();
         let duties = Duties {
             phase: Phase::Readings,
             undialed: node.cx.config.peers.iter().rev().cloned().collect(),

@@ -374,3 +374,24 @@ fn malformed_bytes_are_no_message_and_no_request() {
     assert!(OpaqueMessage::decode(&[200]).is_err());
     assert!(OpaqueRequest::decode(&[]).is_err());
 }
+
+#[test]
+fn pause_restarts_the_wait_before_a_bootstrap() {
+    let mut driven = Driven::<KeyValue>::start(alone(), Store::default());
+    driven.pass(SECOND / 2);
+    driven.now = Instant::ORIGIN + 4 * SECOND;
+    driven.pass(2 * SECOND);
+    assert!(driven.node.standing().is_none());
+    driven.pass(SECOND / 2);
+    assert!(driven.node.standing().is_some());
+}
+
+#[test]
+fn node_whose_timers_are_always_late_still_bootstraps() {
+    let mut driven = Driven::<KeyValue>::start(alone(), Store::default());
+    for round in 1..=9 {
+        driven.now = Instant::ORIGIN + 3 * SECOND * round;
+        driven.pass(Duration::ZERO);
+    }
+    assert!(driven.node.standing().is_some());
+}

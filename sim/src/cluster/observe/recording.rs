@@ -68,6 +68,7 @@ impl Recording {
         let mut node =
             Node::start(config, self.seed, durable, machine, self.started).expect("it started before");
         node.hold_queries();
+        node.detect_pauses();
         if self.is_offloaded {
             node.defer_calls();
         }

@@ -51,6 +51,7 @@ impl<S: StateMachine> Interface<S> {
         }
         // A driver of `Node` has to hold the queries of watches itself.
         node.hold_queries();
+        node.detect_pauses();
         Interface::Node(Box::new(node))
     }
 
