@@ -339,6 +339,27 @@ async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
     assert_eq!(soon(leaves).await.expect("no panic"), Err(ClientError::LeaseLost));
 }
 
+/// After the removal of its key, a participant reads the queue to clean up. The outage begins between the two requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cleanup_of_a_released_barrier_ends_with_the_lease() {
+    let mut cluster = start(builder(3)).await;
+    let follower = follower(&cluster).await;
+    let client = cluster.client(follower).with_timeout(Duration::from_secs(3));
+    let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
+    let passed = soon(lease.barrier("start", 1)).await.expect("all have come");
+    let mut releases = Box::pin(passed.release());
+    // The first poll sends the removal. The call then pauses until it is polled again.
+    tokio::select! {
+        biased;
+        released = &mut releases => return released.expect("a majority is up"),
+        () = std::future::ready(()) => {}
+    }
+    // Only the key that marks the barrier as open is left.
+    until_queued(&client, 1).await;
+    cluster.isolate(follower).await.expect("a leader");
+    assert_eq!(soon(releases).await, Ok(()));
+}
+
 /// The first programs to pass leave so early that the others no longer find all of them at the barrier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {

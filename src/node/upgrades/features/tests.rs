@@ -143,11 +143,18 @@ fn earlier_release_rejects_data_directory_of_higher_feature_level() {
 
 #[test]
 fn earlier_release_halts_when_level_is_raised_and_applies_nothing_more() {
+    assert_halts_before_put_of(1);
+    // Raft outputs an entry of this size in a batch of its own.
+    assert_halts_before_put_of(32 * 1024);
+}
+
+fn assert_halts_before_put_of(length: usize) {
     let mut node = start(FEATURE_LEVEL_FIRST, &registered()).unwrap();
     settle(&mut node);
     let time = ClusterTime::default();
     let raise = Proposal::Metadata(Box::new(RAISE)).seal(time);
-    let put = crate::application::kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
+    let put =
+        crate::application::kv::Command::Put { key: "k".into(), value: vec![0; length].into() }.encode();
     let entries = [raise, Proposal::Command(put).seal(time)];
     let entries = entries.into_iter().zip(2..).map(|(command, index)| crate::raft::Entry {
         at: Position { index: LogIndex::new(index), term: Term::new(2) },

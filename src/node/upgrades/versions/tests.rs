@@ -162,8 +162,14 @@ fn node_with_different_state_machine_can_neither_start_nor_join() {
 
 #[test]
 fn refused_node_joins_with_the_right_binary_although_its_introduction_is_lost() {
+    // The leader ignores the greeting of another state machine. It checks the version later, at the announcement.
+    assert_joins_after_refusal_of(Rules::new("shop", 1..=1));
+    assert_joins_after_refusal_of(Rules::new("store", 2..=2));
+}
+
+fn assert_joins_after_refusal_of(rules: Rules) {
     let mut cluster = Cluster::form(vec![store(1)]);
-    cluster.start(2, list(Rules::new("shop", 1..=1))).unwrap();
+    cluster.start(2, list(rules)).unwrap();
     cluster.pass(Duration::from_secs(5));
     cluster.loses = Box::new(|_, message| matches!(message, Message::Forwarded { .. }));
     upgrade(&mut cluster, 2, store(1));

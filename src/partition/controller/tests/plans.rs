@@ -290,13 +290,16 @@ fn slow_copy_of_an_at_risk_partition_is_not_started_again() {
 #[test]
 fn rejected_reassignment_of_an_operator_does_not_stop_a_drain() {
     let mut world = World::new(5, 10);
+    drain(&mut world, 5, true);
+    world.pass(TICK);
+    let plan = world.metadata.plan().expect("the drain has begun").id;
     for (partition, record) in world.partitions() {
         let twice = Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1), id(1)] };
         assert!(world.execute(twice).is_err());
     }
-    drain(&mut world, 5, true);
     world.pass(SECOND * 120);
     assert_eq!(world.holds(5), 0);
+    assert_eq!(world.metadata.last_plan(), Some(plan), "the first plan moves all replicas");
 }
 
 /// Seed 289 of the pure world: a survivor's partitions have one replica, and writes ask for two.
