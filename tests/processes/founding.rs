@@ -116,7 +116,8 @@ fn paused_founding_node_bootstraps_no_second_cluster_after_disk_loss() {
     nodes.signal_and_wait("-STOP", &[2, 3], 0);
     nodes.wipe_founder();
     nodes.run(1);
-    nodes.until_status(1, |_| true);
+    // A request for its status could outlast the wait.
+    std::thread::sleep(Duration::from_secs(1));
     nodes.signal_and_wait("-STOP", &[1], 3000);
     nodes.signal_and_wait("-CONT", &[1, 2, 3], 0);
     assert_founder_is_rejected(&nodes);

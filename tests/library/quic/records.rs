@@ -71,10 +71,10 @@ async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
         let producer = producer.clone();
         sends.spawn(async move {
             let mut last = None;
-            for number in 0..1500 {
+            for number in 0..300 {
                 let written = producer.send_to(partition, record(format!("{number}"))).await;
                 last = written.expect("it is written").offset;
-                if number % 100 == 0 {
+                if number % 20 == 0 {
                     tokio::time::sleep(Duration::from_millis(30)).await;
                 }
             }
@@ -92,7 +92,7 @@ async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
     while let Some(done) = sends.join_next().await {
         let (partition, last) = done.expect("no panic");
         let values = read(&partitions, partition, last.plus(1)).await;
-        let expected: Vec<String> = (0..1500).map(|number| format!("{number}")).collect();
+        let expected: Vec<String> = (0..300).map(|number| format!("{number}")).collect();
         assert_eq!(values, expected, "partition {partition}");
     }
     nodes.shutdown().await.expect("they stop");

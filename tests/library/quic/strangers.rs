@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
@@ -425,10 +426,16 @@ async fn proxy(to: SocketAddr, packets_back: usize) -> SocketAddr {
 #[tokio::test]
 async fn address_with_repeated_handshake_failures_is_blocked_temporarily() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let nobody = Stranger::without_certificate(cluster.nodes.authority());
+    let nobody = Arc::new(Stranger::without_certificate(cluster.nodes.authority()));
     let refused = async {
         while cluster.turned_away("again") == 0 {
-            nobody.knock(cluster.address()).await;
+            // On a busy host, consecutive failures would be forgiven as fast as they occur.
+            let mut burst = JoinSet::new();
+            for _ in 0..30 {
+                let (nobody, address) = (Arc::clone(&nobody), cluster.address());
+                burst.spawn(async move { nobody.knock(address).await });
+            }
+            burst.join_all().await;
         }
     };
     timeout(PATIENCE, refused).await.expect("it is not heard for ever");
