@@ -27,6 +27,9 @@ impl Checkers {
         if report.may_follow_suspension && self.service.was_suspended(began) {
             return self.exempt(Exemption::AccessSuspended);
         }
+        if report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
+            return self.exempt(Exemption::OutdatedPolicy);
+        }
         let removed: Vec<u64> = self.removed().collect();
         if report.node.is_some_and(|node| removed.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);

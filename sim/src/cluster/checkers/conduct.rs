@@ -13,6 +13,9 @@ use super::{Checkers, Rule};
 impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
     pub(super) fn judge_conduct(&mut self, node: u64, output: &Output) {
+        if self.service.is_slow(node) && self.access.denies_records_by_suspension(node, output) {
+            self.service.slow_node_denies(self.now);
+        }
         let verdict = self.access.output(node, output);
         self.note(verdict);
         self.steps.output(node, output);

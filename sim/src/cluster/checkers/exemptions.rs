@@ -131,6 +131,8 @@ exemptions! {
     UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
         manual("access", "A write that was in flight can end with an unknown outcome."),
+    OutdatedPolicy "a node with a slow disk denies records after the access has returned"
+        manual("access", "Each node checks other requests, open watches and waiting consumers against the policy at the end of its own log."),
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
     UnevenClocks "timing is not judged after a clock has jumped or drifted" WIDER_RULES,
     LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,

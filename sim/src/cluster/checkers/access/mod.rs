@@ -118,6 +118,19 @@ impl Permissions {
             })
     }
 
+    /// Returns whether an output denies records to the programs, and a suspension in the node's log can explain it.
+    ///
+    /// Call it before [`Self::output`], which forgets the request.
+    pub(super) fn denies_records_by_suspension(&self, node: u64, output: &Output) -> bool {
+        let Output::Reply { id, reply } = output else { return false };
+        let Some(asked) = self.nodes.get(&node).and_then(|process| process.asked.get(id)) else {
+            return false;
+        };
+        asked.sender.principal.name() == Some(PROGRAMS)
+            && results(reply).iter().flatten().any(|it| matches!(it, Err(PartitionRequestError::Denied(_))))
+            && self.may_be_suspended(asked.applied, &asked.sender.principal)
+    }
+
     pub fn input(&mut self, node: u64, input: &Input) {
         let Input::Request { id, from, request } = input else { return };
         let process = self.nodes.entry(node).or_default();
