@@ -471,14 +471,17 @@ fn write_submitted_before_truncation_does_not_advance_durable_offset() {
 fn follower_fetches_only_after_log_reset_is_durable() {
     let mut world = World::new();
     world.elect(2);
-    let mut follower = world.replica(1, &[1]);
-    let fetch = follower.fetch().unwrap().1;
-    follower.fetched(&Fetched { fetch, answer: Answer::OutOfRange { start: offset(7) } }, Vec::new());
-    assert_eq!(effects(&mut follower), [Effect::Restart(offset(7))]);
-    assert_eq!(follower.fetch(), None, "a crash would bring the old one back");
-    sync(&mut follower);
-    let fetch = follower.fetch().unwrap().1;
-    assert_eq!((fetch.at, fetch.last_epoch), (offset(7), None));
+    // If the start does not advance, the offsets do not show that the disk still has the old log.
+    for start in [offset(0), offset(7)] {
+        let mut follower = world.replica(1, &[1]);
+        let fetch = follower.fetch().unwrap().1;
+        follower.fetched(&Fetched { fetch, answer: Answer::OutOfRange { start } }, Vec::new());
+        assert_eq!(effects(&mut follower), [Effect::Restart(start)]);
+        assert_eq!(follower.fetch(), None, "a crash would bring the old one back");
+        sync(&mut follower);
+        let fetch = follower.fetch().unwrap().1;
+        assert_eq!((fetch.at, fetch.last_epoch), (start, None));
+    }
 }
 
 #[test]
