@@ -98,3 +98,54 @@ impl<B: StorageBackend> StorageBackend for Settled<B> {
         self.backend.query_lock_range(start, end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+
+    /// A file after a failed sync. Its cached pages are marked as clean, so only new writes reach the disk.
+    #[derive(Debug, Default)]
+    struct CachedFile {
+        cache: InMemoryBackend,
+        disk: InMemoryBackend,
+    }
+
+    impl StorageBackend for CachedFile {
+        fn len(&self) -> io::Result<u64> {
+            self.cache.len()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            self.cache.read(offset, out)
+        }
+
+        fn set_len(&self, length: u64) -> io::Result<()> {
+            self.cache.set_len(length)?;
+            self.disk.set_len(length)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+            self.cache.write(offset, data)?;
+            self.disk.write(offset, data)
+        }
+    }
+
+    #[test]
+    fn first_read_writes_all_cached_pages_to_the_disk() {
+        let length = CHUNK_BYTES + 100;
+        let file = CachedFile::default();
+        file.set_len(to_u64(length)).unwrap();
+        file.cache.write(0, &vec![7; length]).unwrap();
+        let settled = Settled::new(file);
+        settled.read(0, &mut [0]).unwrap();
+        let mut on_disk = vec![0; length];
+        settled.backend.disk.read(0, &mut on_disk).unwrap();
+        assert_eq!(on_disk.iter().position(|byte| *byte != 7), None);
+    }
+}
