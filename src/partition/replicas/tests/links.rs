@@ -146,3 +146,20 @@ fn records_that_arrive_just_before_their_fetch_is_repeated_are_appended() {
     let follower = world.hosts[&id(2)].replicas.replica(world.partition(0)).unwrap();
     assert_eq!(follower.log().end, Offset::new(1));
 }
+
+#[test]
+fn overtaken_fetch_does_not_resend_records() {
+    let mut world = World::new(1, Settings::default());
+    world.run();
+    world.now = world.now + world.settings.wait_max;
+    world.hosts.get_mut(&id(2)).unwrap().replicas.handle_timeout(world.now);
+    world.drain(id(2));
+    let late = world.messages.pop_front().expect("the follower retries its fetch");
+    let request = world.produce(1, 0, &["a"]);
+    world.run();
+    assert_eq!(world.replies[&request], first(0));
+    world.messages.push_back(late);
+    world.deliver();
+    world.drain(id(1));
+    assert_eq!(world.messages.pop_front(), None);
+}
