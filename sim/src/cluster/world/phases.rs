@@ -21,6 +21,8 @@ pub(super) const INTERVAL: u64 = 100;
 const SERVED: u64 = 2000;
 /// Time without progress after which a run that is overdue fails, in milliseconds.
 const STANDSTILL: u64 = 8000;
+/// Time within which the monitor completes another poll of the health, in milliseconds.
+const NEXT_POLL: u64 = 3000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
@@ -138,6 +140,10 @@ impl Phases {
         // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It gets more time as long as it advances.
         let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
         let is_delayed = rule == Rule::Conservation && now < self.delays_until + INTERVAL;
+        // `health` reads the metadata, which a job may have to encode, and names no leader if that read times out.
+        let awaits_poll =
+            rule == Rule::Health && checkers.health_lacks_leader() && now < self.delays_until + NEXT_POLL;
+        let is_delayed = is_delayed || awaits_poll;
         let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;
         if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
