@@ -266,6 +266,11 @@ impl ClusterState {
         machine.recovered(&context_at(at, level, version, self.time()));
     }
 
+    /// Advances the cluster time to at least `time`. [`keep_only`](Self::keep_only) must follow.
+    pub(crate) fn advance_to(&mut self, time: ClusterTime) {
+        self.sessions.advance_to(time);
+    }
+
     /// Assigns all partitions to the node that has copies of them. [`keep_only`](Self::keep_only) must follow.
     pub(crate) fn adopt(&mut self, copies: &Copies) {
         self.metadata.adopt(copies);

@@ -650,6 +650,11 @@ impl Sessions {
         }
     }
 
+    /// Advances the cluster time in a forced recovery. [`end_all`](Self::end_all) must follow.
+    pub(crate) fn advance_to(&mut self, time: ClusterTime) {
+        self.time = time.max(self.time);
+    }
+
     /// Ends all sessions after a forced recovery.
     pub(crate) fn end_all(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         while self.next_end().is_some() {

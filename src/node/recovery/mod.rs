@@ -53,7 +53,7 @@ use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::{INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession};
-use crate::cluster_state::session::ControlEntry;
+use crate::cluster_state::session::{ClusterTime, ControlEntry};
 #[cfg(feature = "driver-core")]
 use crate::partition::metadata::Copies;
 use crate::partition::metadata::Holding;
@@ -291,6 +291,8 @@ pub(super) fn complete(
             let entry = Entry::of_command(end, ControlEntry::InForce(later).seal(cluster_state.time()));
             apply_all(&mut cluster_state, &[entry], state_machine)?;
         }
+        // Such rows have also seen a later cluster time, which must stay monotonic.
+        cluster_state.advance_to(ClusterTime::reaching(database.time()));
         let context = state_machine::Context {
             time: cluster_state.time().elapsed(),
             version: cluster_state.version(),

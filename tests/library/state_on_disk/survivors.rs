@@ -65,6 +65,25 @@ fn survivor_continues_with_a_copy_that_is_newer_than_its_log() {
 }
 
 #[test]
+fn cluster_time_continues_from_a_copy_that_is_newer_than_the_log() {
+    let (mut nodes, survivor) = Nodes::with_absent_voter(0);
+    nodes.cluster.pass(2 * SECOND);
+    nodes.put(400, 4);
+    let written = nodes.cluster.nodes.values().map(|node| node.cluster_state().time()).max().unwrap();
+    nodes.start(survivor, &survivor.to_string()).unwrap();
+    let is_ahead = (0..6000).any(|_| {
+        nodes.cluster.pass(SECOND / 100);
+        let ready = nodes.cluster.nodes[&survivor].health().ready;
+        matches!(ready, Err(NotReady::FetchingState { gap: StateGap::Ahead, .. }))
+    });
+    assert!(is_ahead);
+    let durable = nodes.recover(survivor);
+    nodes.cluster.disk(survivor).durable = durable;
+    nodes.start(survivor, &survivor.to_string()).unwrap();
+    assert!(nodes.cluster.nodes[&survivor].cluster_state().time() >= written);
+}
+
+#[test]
 fn backup_of_a_lagging_node_has_its_last_whole_state() {
     let (mut nodes, survivor) = Nodes::with_fetching_voter(0);
     nodes.recover(survivor);

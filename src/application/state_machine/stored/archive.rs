@@ -3,6 +3,7 @@
 //! The parts are the stamp, the records after the node's snapshot, and the rows. The database counts as incomplete until
 //! the last part is restored. A database that is copied as a file has only the pieces of that file.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,10 +32,11 @@ enum Part {
         is_last: bool,
     },
     File(FilePiece),
-    /// Comes first if the log of the backup does not lead to the rows, which have this version.
+    /// Comes first if the log of the backup does not lead to the rows, which have this version and cluster time.
     Anchor {
         snapshot: Revision,
         version: u16,
+        time: Duration,
     },
 }
 
@@ -71,7 +73,7 @@ impl Archive {
 
     fn read_part(&mut self, bytes: usize) -> DatabaseResult<Option<Part>> {
         if let Some(snapshot) = self.anchor.take() {
-            return Ok(Some(Part::Anchor { snapshot, version: self.reader.version }));
+            return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
         Ok(Some(match self.next.clone() {
             Next::Head => {
@@ -137,6 +139,8 @@ pub(crate) struct Restorer {
     handle: DatabaseHandle,
     /// Version of the rows, if the backup has an anchor.
     anchored_version: Option<u16>,
+    /// Cluster time of the rows, or zero if the backup has no anchor.
+    anchored_time: Duration,
 }
 
 impl Restorer {
@@ -151,14 +155,15 @@ impl Restorer {
         let is_file = matches!(part, Some(Part::File(_)));
         let stored = self.handle.with(|engine| {
             match part.ok_or("the backup has an unknown format")? {
-                Part::Anchor { snapshot, version } => {
+                Part::Anchor { snapshot, version, time } => {
                     engine.at = snapshot;
                     self.anchored_version = Some(version);
+                    self.anchored_time = time;
                 }
                 Part::Head(head) => {
                     let version = self.anchored_version.map_or_else(|| version_at(head.index), Ok)?;
                     engine.discard_spool()?;
-                    engine.begin_copy(head, version, None)?;
+                    engine.begin_copy(head, version, self.anchored_time, None)?;
                     if self.anchored_version.is_some() {
                         engine.write_anchor()?;
                     }
@@ -237,7 +242,7 @@ impl DatabaseHandle {
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
-        Restorer { handle: self.clone(), anchored_version: None }
+        Restorer { handle: self.clone(), anchored_version: None, anchored_time: Duration::ZERO }
     }
 
     /// Lets the [importer](super::import) get the snapshot and all calls from now on.
@@ -272,7 +277,7 @@ impl DatabaseHandle {
         let reset = self.with(|engine| {
             engine.discard_spool()?;
             if engine.method == CopyMethod::Rows {
-                engine.begin_copy(Revision::default(), 1, None)?;
+                engine.begin_copy(Revision::default(), 1, Duration::ZERO, None)?;
                 engine.initialize()?;
             } else if !engine.empty_file()? {
                 return Err("it is still being read".into());

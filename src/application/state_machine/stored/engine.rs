@@ -125,6 +125,8 @@ pub(super) struct Engine {
     pub(super) stamp: Stamp,
     /// Version of the state machine at the head, if the database has recorded it.
     pub(super) version: Option<u16>,
+    /// Cluster time at the head, or zero if the database has not recorded it.
+    pub(super) time: Duration,
     /// The snapshots that its anchor names.
     anchored: Vec<Revision>,
     /// Revision that the node's log has reached. It is behind the head while the journal is replayed.
@@ -179,6 +181,7 @@ impl Engine {
             database: Some(database),
             stamp: Stamp::default(),
             version: None,
+            time: Duration::ZERO,
             anchored: Vec::new(),
             at: Revision::default(),
             before_snapshot: Revision::default(),
@@ -231,6 +234,8 @@ impl Engine {
         self.stamp = unseal(&stamp).unwrap_or(Stamp { phase: Phase::Void, ..Stamp::default() });
         let anchor: Option<Anchor> = view.journal(ANCHOR)?.and_then(|(_, record)| unseal(&record));
         let last = journal::record_after(&**view, self.stamp.head.calls.saturating_sub(1))?;
+        let time = last.as_ref().and_then(|record| Some(record.calls.last()?.time));
+        self.time = time.or(anchor.as_ref().map(|anchor| anchor.time)).unwrap_or_default();
         let last = last.and_then(|record| Some(record.calls.last()?.version));
         // A corrupt record may have raised the rows beyond the version in the anchor.
         let anchor = anchor.filter(|_| last.is_some() || self.stamp.base == self.stamp.head.calls);
@@ -243,6 +248,7 @@ impl Engine {
     pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
         self.stamp = Stamp::default();
         self.version = None;
+        self.time = Duration::ZERO;
         self.anchored.clear();
         self.database()?.initialize()
     }
@@ -302,7 +308,8 @@ impl Engine {
         self.is_trusted = true;
         // The last snapshot may not be durable yet.
         self.anchored = vec![self.before_snapshot, self.at];
-        let anchor = Anchor { snapshots: self.anchored.clone(), version: self.head_version() };
+        let anchor =
+            Anchor { snapshots: self.anchored.clone(), version: self.head_version(), time: self.time };
         self.write(vec![(ANCHOR, Some(seal(&anchor)))], true)
     }
 
@@ -403,6 +410,7 @@ impl Engine {
         let (answer, before) = (call.answer.clone(), self.stamp.head);
         self.stamp.head = before.after(&call);
         self.version = Some(call.version);
+        self.time = call.time;
         self.batch_bytes += call.length();
         self.space.note_write(call.length());
         self.batch.get_or_insert((before, Vec::new())).1.push(call);
@@ -526,7 +534,8 @@ impl Engine {
 
     /// Returns a reader of the head. There must be no open transaction.
     pub(super) fn reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
-        let reader = Reader::new(self.committed()?, self.stamp.head, self.head_version(), self.stamp.size);
+        let reader =
+            Reader::new(self.committed()?, self.stamp.head, self.head_version(), self.time, self.stamp.size);
         Ok(self.readers.register(purpose, reader, self.space.room()))
     }
 
@@ -545,6 +554,7 @@ impl Engine {
         &mut self,
         head: Revision,
         version: u16,
+        time: Duration,
         source: Option<NodeId>,
     ) -> DatabaseResult<()> {
         self.close_views()?;
@@ -552,6 +562,7 @@ impl Engine {
         let phase = Phase::Copying { after: None, source };
         self.stamp = Stamp { head, base: head.calls, journal_bytes: 0, size: 0, phase };
         self.version = Some(version);
+        self.time = time;
         self.anchored.clear();
         Ok(())
     }

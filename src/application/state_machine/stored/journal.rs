@@ -153,6 +153,8 @@ pub(super) struct Anchor {
     pub(super) snapshots: Vec<Revision>,
     /// Version of the rows, unless the journal has a call.
     pub(super) version: u16,
+    /// Cluster time of the rows, unless the journal has a call.
+    pub(super) time: Duration,
 }
 
 /// The reason why a node's database lacks the state that its log continues from.

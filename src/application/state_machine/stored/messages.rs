@@ -12,6 +12,8 @@
 //! Release 0.1.3 knows only requests of format 1, and the variants that answer them. A request of format 2 also names the
 //! receiver's [`CopyMethod`].
 
+use core::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +74,12 @@ pub(super) enum Piece {
         calls: Vec<Call>,
     },
     Rows(RowsPiece),
-    VersionedRows(u16, RowsPiece),
+    /// Rows with the version and the cluster time of their last call.
+    VersionedRows {
+        version: u16,
+        time: Duration,
+        rows: RowsPiece,
+    },
     File(FilePiece),
 }
 

@@ -70,6 +70,8 @@ pub(super) struct Reader {
     pub(super) revision: Revision,
     /// Version of the state machine at that revision.
     pub(super) version: u16,
+    /// Cluster time at that revision.
+    pub(super) time: Duration,
     pub(super) deadline: Deadline,
     view: Mutex<Option<Arc<OpenView>>>,
     /// Bytes that it has read, and the most that count.
@@ -78,10 +80,17 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(view: Arc<OpenView>, revision: Revision, version: u16, state_bytes: u64) -> Reader {
+    pub(super) fn new(
+        view: Arc<OpenView>,
+        revision: Revision,
+        version: u16,
+        time: Duration,
+        state_bytes: u64,
+    ) -> Reader {
         Reader {
             revision,
             version,
+            time,
             deadline: Deadline::default(),
             view: Mutex::new(Some(view)),
             read: AtomicU64::new(0),

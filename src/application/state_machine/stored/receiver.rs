@@ -4,6 +4,8 @@
 //! keep and room for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
 //! the room would not suffice even so, the transfer pauses and the old state stays.
 
+use core::time::Duration;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -69,8 +71,12 @@ impl Engine {
         let length = length_of(&piece);
         match unseal(&piece) {
             Some(Piece::Calls { after, calls }) => self.receive_calls(after, calls, length),
-            Some(Piece::Rows(rows)) => self.receive_rows(source, self.snapshot_version, &rows, length),
-            Some(Piece::VersionedRows(version, rows)) => self.receive_rows(source, version, &rows, length),
+            Some(Piece::Rows(rows)) => {
+                self.receive_rows(source, self.snapshot_version, Duration::ZERO, &rows, length)
+            }
+            Some(Piece::VersionedRows { version, time, rows }) => {
+                self.receive_rows(source, version, time, &rows, length)
+            }
             Some(Piece::File(file)) if self.method == CopyMethod::File => {
                 self.receive_file(Some(source), &file)
             }
@@ -109,6 +115,7 @@ impl Engine {
         &mut self,
         source: NodeId,
         version: u16,
+        time: Duration,
         piece: &RowsPiece,
         length: u64,
     ) -> DatabaseResult<bool> {
@@ -119,8 +126,10 @@ impl Engine {
             if let Some(directory) =
                 self.space.directory.as_deref().filter(|_| has_state && self.fetch.in_place != Some(piece.of))
             {
-                self.fetch.spool =
-                    Some(Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?);
+                let mut spool =
+                    Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?;
+                spool.time = time;
+                self.fetch.spool = Some(spool);
             }
         }
         if let Some(survey) = self.fetch.survey.take_if(|it| it.of == piece.of && it.after == piece.after) {
@@ -129,7 +138,7 @@ impl Engine {
         let Some(spool) = &mut self.fetch.spool else {
             // The first piece releases the space of the old rows.
             let fits = piece.after.is_none() || self.has_room(length, self.space.reusable);
-            return Ok(fits && self.store_rows(Some(source), version, piece)?);
+            return Ok(fits && self.store_rows(Some(source), version, time, piece)?);
         };
         if spool.of != piece.of || spool.content != Content::Rows(piece.after.clone()) {
             return Ok(false);
@@ -171,12 +180,13 @@ impl Engine {
         &mut self,
         source: Option<NodeId>,
         version: u16,
+        time: Duration,
         piece: &RowsPiece,
     ) -> DatabaseResult<bool> {
         let has_reached = matches!(&self.stamp.phase, Phase::Copying { after, .. } if *after == piece.after);
         if piece.after.is_none() {
             self.fetch.wants_copy = false;
-            self.begin_copy(piece.of, version, source)?;
+            self.begin_copy(piece.of, version, time, source)?;
             self.write_anchor()?;
         } else if self.stamp.head != piece.of || !has_reached {
             return Ok(false);
@@ -238,7 +248,7 @@ impl Engine {
             return Ok(false);
         };
         let directory = self.space.directory()?;
-        let Spool { of, version, source, .. } = *spool;
+        let Spool { of, version, time, source, .. } = *spool;
         match (spool.verify(directory)?, &spool.content) {
             (Verification::Unfinished, _) => return Ok(true),
             (Verification::Damaged, _) => {}
@@ -253,7 +263,7 @@ impl Engine {
                 // Without room, the spool is deleted, and the rest comes from the source.
                 if let Some(piece) = spool.take_rows(directory)?
                     && self.space.shortfall(0, self.space.reusable).is_none()
-                    && self.store_rows(source, version, &piece)?
+                    && self.store_rows(source, version, time, &piece)?
                     && !piece.is_last
                 {
                     return Ok(true);

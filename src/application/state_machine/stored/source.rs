@@ -140,7 +140,9 @@ impl ReadPlan {
             }
             ReadPlan::Rows { reader, after } => match read_rows(&reader, after, bytes) {
                 _ if reader.is_dropped() => Piece::Nothing,
-                rows if request.method.is_some() => Piece::VersionedRows(reader.version, rows?),
+                rows if request.method.is_some() => {
+                    Piece::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
+                }
                 rows => Piece::Rows(rows?),
             },
             ReadPlan::File { copy, offset } => match read_file(&copy.reader, copy.id, offset, bytes) {

@@ -7,6 +7,7 @@
 //!
 //! A complete spool is read back before it replaces anything. From then on, the node needs no source to get a whole state.
 
+use core::time::Duration;
 use std::io;
 
 use bytes::Bytes;
@@ -59,6 +60,8 @@ pub(super) enum Verification {
 pub(super) struct Spool {
     pub(super) of: Revision,
     pub(super) version: u16,
+    /// Cluster time of a copy of rows. A file has its own in its journal.
+    pub(super) time: Duration,
     pub(super) source: Option<NodeId>,
     pub(super) content: Content,
     pub(super) end: Cursor,
@@ -88,6 +91,7 @@ impl Spool {
         Ok(Spool {
             of,
             version,
+            time: Duration::ZERO,
             source,
             content,
             end: start,

@@ -6,6 +6,8 @@
 //!
 //! A forced recovery skips the calls that do not follow from such a database, and takes its revision into the new snapshot.
 
+use core::time::Duration;
+
 use super::database::DatabaseResult;
 use super::engine::{Engine, OnMismatch};
 use super::handle::DatabaseHandle;
@@ -71,6 +73,11 @@ impl DatabaseHandle {
     /// Returns the version under which the rows were last changed.
     pub(crate) fn version(&self) -> u16 {
         self.lock().head_version()
+    }
+
+    /// Returns the cluster time at which the rows were last changed, or zero if that is unknown.
+    pub(crate) fn time(&self) -> Duration {
+        self.lock().time
     }
 
     /// Continues with the rows as they are, and raises them to the version of `context`. Returns the index of their last call,

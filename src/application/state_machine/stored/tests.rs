@@ -354,6 +354,21 @@ fn survivor_adopts_rows_whose_last_call_is_not_in_the_journal() {
 }
 
 #[test]
+fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
+    let time = Duration::from_secs(7);
+    // The first one stores the rows in place, and the second one in a spool.
+    for stored in [after(1..=1, &[]), behind()] {
+        let piece = Piece::VersionedRows { version: 1, time, rows: one_row(None, true) };
+        let mut engine = stored.handle.lock();
+        assert!(receive(&mut engine, &piece));
+        while engine.install_piece().unwrap() {}
+        engine.time = Duration::ZERO;
+        engine.load().unwrap();
+        assert_eq!(engine.time, time);
+    }
+}
+
+#[test]
 fn journal_of_an_incomplete_copy_does_not_lead_to_its_head() {
     for is_last in [false, true] {
         let stored = after(1..=1, &[]);
