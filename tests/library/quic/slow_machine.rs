@@ -117,6 +117,13 @@ async fn a_local_query_sees_the_write_before_it_on_every_node() {
 
 #[tokio::test]
 async fn a_graceful_shutdown_leaves_no_write_with_an_unknown_outcome() {
+    // A single shutdown can happen while no request is in flight.
+    for _ in 0..3 {
+        Box::pin(stop_leader_during_writes()).await;
+    }
+}
+
+async fn stop_leader_during_writes() {
     let mut nodes = formed().await;
     let leader = nodes.node(1).status().await.unwrap().raft.unwrap().leader.unwrap().value();
     let mut writers = JoinSet::new();
