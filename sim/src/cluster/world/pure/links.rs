@@ -20,6 +20,8 @@ use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// Longest time for which a message waits behind those of other lanes, in nanoseconds.
 const WINDOW: u64 = 8 * MILLISECOND;
+/// Longest time for which the acknowledgment of a single batch waits behind records, in nanoseconds.
+const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 /// Maximum number of messages in the queue of a lane, as in the QUIC transport.
 const MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
@@ -170,7 +172,8 @@ impl Link {
             self.busy_until += takes;
             return Sent::Leaves(self.busy_until, carried);
         }
-        let lane = self.lanes.entry(carried.lane()).or_default();
+        let lane = self.lane_for(&carried);
+        let lane = self.lanes.entry(lane).or_default();
         if lane.len() >= MESSAGES_MAX {
             return Sent::Dropped(carried);
         }
@@ -185,6 +188,20 @@ impl Link {
         }
         lane.push_back((takes, carried));
         Sent::Waits((!core::mem::replace(&mut self.is_scheduled, true)).then_some(self.busy_until))
+    }
+
+    /// Returns the lane in which a parcel waits.
+    ///
+    /// Without exchanges, no window limits the reads of consumers. QUIC carries them on other streams than the acknowledgments
+    /// for producers, so a backlog of reads can delay an acknowledgment, but cannot block it.
+    fn lane_for(&self, carried: &LinkMessage) -> Lane {
+        if matches!(carried, LinkMessage::Reply(_, Reply::Told(Ok(Answer::Produced { .. }))))
+            && let Some(records) = self.lanes.get(&Lane::Records)
+            && records.iter().map(|(takes, _)| *takes).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
+        {
+            return Lane::Log;
+        }
+        carried.lane()
     }
 
     /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
@@ -247,8 +264,9 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
-    use rivven_cluster::id::{LogIndex, NodeId, Term};
+    use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, Term};
     use rivven_cluster::raft::{Entry, Position};
+    use rivven_cluster::time::WallSeconds;
 
     use super::*;
 
@@ -281,6 +299,29 @@ mod tests {
         }
         let left: Vec<_> = left.iter().map(|(at, carried)| (at / MILLISECOND / 10, carried.lane())).collect();
         assert_eq!(left, [(0, Lane::Control), (40, Lane::Log)]);
+    }
+
+    #[test]
+    fn acknowledgment_overtakes_a_long_backlog_of_reads() {
+        let reply = |answer| LinkMessage::Reply(Attempt::new(1, (1, 1), 1), Reply::Told(Ok(answer)));
+        let overtakes = |bytes: usize| {
+            let batch = Batch {
+                first: Offset::new(0),
+                epoch: LeaderEpoch::new(1),
+                count: 1,
+                stamp: None,
+                time: WallSeconds::default(),
+                records: vec![0_u8; bytes].into(),
+            };
+            let read = Answer::Consumed { batches: vec![batch], high_watermark: Offset::new(1) };
+            let mut link = Link::default();
+            drop(link.send(0, 2000, reply(read)));
+            drop(link.send(0, 2000, reply(Answer::Produced { first: None })));
+            let (left, _) = link.take(0);
+            !left.is_empty()
+        };
+        assert!(overtakes(1_000_000));
+        assert!(!overtakes(100_000));
     }
 
     #[test]
