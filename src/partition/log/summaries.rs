@@ -24,6 +24,18 @@ impl Summaries {
 
     /// Adds a batch, unless a run contains it already.
     pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
+        self.add_with_watermark(partition, entry, Offset::default());
+    }
+
+    /// Works as [`add`](Summaries::add), with a high watermark that may have been set before the run of the batch began.
+    pub(crate) fn add_with_watermark<T>(
+        &mut self,
+        partition: PartitionId,
+        entry: &Entry<T>,
+        high_watermark: Offset,
+    ) {
+        // A tombstone log has no high watermark, and only committed batches are deleted.
+        let committed = if partition.tombstones_of().is_some() { entry.end() } else { high_watermark };
         let runs = self.0.entry(partition).or_default();
         make_room(runs, entry);
         let mut place = runs.partition_point(|run| run.start < entry.end());
@@ -35,7 +47,7 @@ impl Summaries {
         }
         runs[place].push(entry);
         if let Some(stamp) = entry.stamp {
-            runs[place].producers.keep_recent(stamp.producer);
+            runs[place].producers.keep_recent(stamp.producer, committed);
         }
     }
 
@@ -47,6 +59,7 @@ impl Summaries {
             What::Restart(_) | What::Remove => drop(self.0.remove(&partition)),
             What::Committed(end) => {
                 for run in runs.iter_mut() {
+                    run.producers.commit(run.high_watermark..end);
                     run.high_watermark = end;
                 }
             }
@@ -108,4 +121,51 @@ fn placeholder(run: &Stored) -> Option<Entry<()>> {
     let (epoch, _) = run.epochs.iter().next().filter(|_| run.epochs.iter().count() == 1)?;
     let (count, time) = (u32::try_from(run.end.value() - run.start.value()).ok()?, WallSeconds::UNKNOWN);
     Some(Entry { first: run.start, epoch, count, stamp: None, time, length: 0, records: () })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{LeaderEpoch, ProducerId, TopicId};
+    use crate::partition::replica::io::Stamp;
+
+    fn partition() -> PartitionId {
+        PartitionId { topic: TopicId::new(1), number: 0 }
+    }
+
+    /// Returns a summary of batches of one record each, all from the same producer.
+    fn with_batches(id: PartitionId, count: u64) -> Summaries {
+        let mut summaries = Summaries::default();
+        for sequence in 0..count {
+            let stamp = Some(Stamp { producer: ProducerId::new(7), sequence });
+            let (first, epoch, time) = (Offset::new(sequence), LeaderEpoch::new(1), WallSeconds(1));
+            summaries.add(id, &Entry { first, epoch, count: 1, stamp, time, length: 100, records: () });
+        }
+        summaries
+    }
+
+    fn sequences(summaries: &Summaries, id: PartitionId) -> Vec<u64> {
+        let run = &summaries.0[&id][0];
+        run.producers.within(run.start..run.end).iter().map(|(_, written)| written.sequence).collect()
+    }
+
+    #[test]
+    fn last_batch_is_remembered_after_any_truncation() {
+        for end in 3..20 {
+            let mut summaries = with_batches(partition(), 20);
+            summaries.change(partition(), &What::Committed(Offset::new(3)));
+            summaries.change(partition(), &What::Truncate(Offset::new(end)));
+            assert_eq!(sequences(&summaries, partition()).last(), Some(&(end - 1)));
+        }
+    }
+
+    #[test]
+    fn batches_of_a_producer_are_bounded() {
+        let mut summaries = with_batches(partition(), 2000);
+        assert_eq!(sequences(&summaries, partition()).len(), 1025);
+        summaries.change(partition(), &What::Committed(Offset::new(2000)));
+        assert_eq!(sequences(&summaries, partition()).len(), 5);
+        let tombstones = partition().tombstones();
+        assert_eq!(sequences(&with_batches(tombstones, 20), tombstones).len(), 5);
+    }
 }

@@ -47,6 +47,8 @@ const PRODUCERS_MAX: usize = 4096;
 pub(crate) const LANES: u64 = 32;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
 const RECENT_BATCHES: usize = 5;
+/// Maximum number of a producer's uncommitted batches in a summary. Beyond it, the oldest batches are forgotten.
+const UNCOMMITTED_MAX: usize = 1024;
 
 /// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -169,10 +171,19 @@ impl Producers {
         }
     }
 
-    /// Forgets all but the last few batches of a producer, committed or not.
-    pub(crate) fn keep_recent(&mut self, producer: ProducerId) {
+    /// Forgets all but the last few batches of a producer, and those that a truncation can make its last.
+    pub(crate) fn keep_recent(&mut self, producer: ProducerId, committed: Offset) {
         if let Some(written) = self.of.get_mut(&producer) {
-            written.drain(..written.len().saturating_sub(RECENT_BATCHES));
+            forget_old(written, committed);
+        }
+    }
+
+    /// Applies [`keep_recent`](Producers::keep_recent) to the producers that the commit of these offsets can affect.
+    pub(crate) fn commit(&mut self, offsets: Range<Offset>) {
+        for (_, producer) in self.last.range(offsets.start..) {
+            if let Some(written) = self.of.get_mut(producer) {
+                forget_old(written, offsets.end);
+            }
         }
     }
 
@@ -213,6 +224,14 @@ impl Producers {
     pub fn clear(&mut self) {
         *self = Producers::default();
     }
+}
+
+/// Removes the batches of one producer that a summary does not need.
+fn forget_old(written: &mut VecDeque<Written>, committed: Offset) {
+    // A lane is reused after a timeout, so it can have many uncommitted batches.
+    let uncommitted = written.len() - written.partition_point(|batch| batch.end() <= committed);
+    let kept = RECENT_BATCHES.max(uncommitted.min(UNCOMMITTED_MAX) + 1);
+    written.drain(..written.len().saturating_sub(kept));
 }
 
 #[cfg(test)]

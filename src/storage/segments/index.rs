@@ -114,6 +114,11 @@ impl Index {
         self.logs.get(&partition).map(|log| log.start)
     }
 
+    /// Returns the offset before which the records of a log are known to be committed.
+    pub(super) fn high_watermark(&self, partition: PartitionId) -> Option<Offset> {
+        self.logs.get(&partition).map(|log| log.high_watermark)
+    }
+
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
         let log = self.logs.get(&partition);

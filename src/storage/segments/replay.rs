@@ -263,7 +263,8 @@ impl Replay {
         match found {
             LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
             LocatedChange::Moved(partition, entry) => {
-                self.summaries.add(*partition, entry);
+                let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
+                self.summaries.add_with_watermark(*partition, entry, high_watermark);
                 // A batch is moved whole, even if its first records were trimmed.
                 if let Some(start) = self.index.start(*partition).filter(|start| entry.first < *start) {
                     self.summaries.change(*partition, &What::Trim(start));

@@ -79,8 +79,8 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
     resumed
 }
 
-/// Checks that a start has found the last batch of each producer, by which it detects a retry. A summary has only the last few,
-/// so a truncation may leave none.
+/// Checks that a start has found the last batch of each producer, by which it detects a retry. A summary has only the last few
+/// committed ones, so a truncation below the high watermark may leave none.
 ///
 /// # Panics
 ///
