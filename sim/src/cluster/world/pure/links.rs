@@ -235,6 +235,20 @@ impl Link {
         (done, self.is_scheduled.then_some(at))
     }
 
+    /// Removes the parcels of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
+    ///
+    /// The caller must [`clear`](Self::clear) the link afterwards.
+    pub(super) fn flush(&mut self, deadline: u64) -> Vec<(u64, LinkMessage)> {
+        let Some(lane) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
+        let mut done = Vec::new();
+        let mut at = self.busy_until;
+        while let Some((takes, carried)) = lane.pop_front_if(|(takes, _)| at + *takes <= deadline) {
+            at += takes;
+            done.push((at, carried));
+        }
+        done
+    }
+
     /// Removes and returns all parcels that wait.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes =
@@ -322,6 +336,17 @@ mod tests {
         };
         assert!(overtakes(1_000_000));
         assert!(!overtakes(100_000));
+    }
+
+    #[test]
+    fn flush_sends_only_what_leaves_by_the_deadline() {
+        let mut link = Link::default();
+        for index in [1, 2] {
+            drop(link.send(0, 1000, append(index)));
+        }
+        let left: Vec<u64> = link.flush(500 * MILLISECOND).iter().map(|(at, _)| at / MILLISECOND).collect();
+        assert_eq!(left, [400]);
+        assert_eq!(link.clear().len(), 1);
     }
 
     #[test]

@@ -11,9 +11,12 @@ use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Damage, Fate, Fault, FaultKind, Host, Window};
-use crate::kit::runtime::MICROSECOND;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 use crate::reachable;
+
+/// Time for which the QUIC server of a stopped node waits for its clients, in nanoseconds.
+const GOODBYE_TIMEOUT: u64 = 500 * MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
@@ -72,6 +75,20 @@ impl<A: Application> World<A> {
         }
         if let Some(at) = next {
             self.queue.push(at, Event::LinkFree { path });
+        }
+    }
+
+    /// Sends the queued requests and replies between the clients and a node that shuts down gracefully.
+    ///
+    /// The QUIC server waits until its clients have all replies and know which requests it has not read. Here, such a
+    /// request finds no process. Queued records are still lost, so producers and consumers have to retry.
+    pub(super) fn say_goodbye(&mut self, node: u64) {
+        let deadline = self.now + GOODBYE_TIMEOUT;
+        for path in [(node, 0), (0, node)] {
+            let Some(link) = self.links.get_mut(&path) else { continue };
+            for (at, parcel) in link.flush(deadline) {
+                self.leave(path, at, parcel);
+            }
         }
     }
 

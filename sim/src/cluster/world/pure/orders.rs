@@ -73,6 +73,7 @@ impl<A: Application> World<A> {
         if has_left {
             reachable!(self.marks, LeftGracefully);
         }
+        self.say_goodbye(node);
         self.host(node).disk.close();
         self.end_process(node, Cut::Killed);
         true
