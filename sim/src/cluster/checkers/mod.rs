@@ -76,7 +76,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::access::ACCESS_CONTROL;
-use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
+use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
@@ -1127,12 +1127,17 @@ impl Checkers {
         is_new
     }
 
+    /// Returns the epoch in which `node` leads a partition, if it does.
+    pub(crate) fn leader_epoch(&self, node: u64, partition: PartitionId) -> Option<LeaderEpoch> {
+        self.records.leader_epoch(node, partition)
+    }
+
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
     pub fn told(&mut self, node: u64, told: ClientResponse) {
         match told {
-            ClientResponse::End { partition, end } if self.features.is_current(node) => {
-                self.note(self.records.judge_end(node, partition, end));
+            ClientResponse::End { partition, end, asked_in } if self.features.is_current(node) => {
+                self.note(self.records.judge_end(node, partition, end, asked_in));
             }
             // Earlier releases report an end before they know it.
             ClientResponse::End { .. } => {}

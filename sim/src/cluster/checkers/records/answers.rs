@@ -35,11 +35,25 @@ impl Records {
         self.told.push((node, told));
     }
 
+    /// Returns the epoch in which `node` leads a partition, if it does.
+    pub(crate) fn leader_epoch(&self, node: u64, id: PartitionId) -> Option<LeaderEpoch> {
+        self.leads.get(&(node, id)).copied()
+    }
+
     /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
-    pub fn judge_end(&self, node: u64, id: PartitionId, end: Offset) -> Verdict {
+    ///
+    /// An answer can wait in a mailbox until the node leads in a later epoch, so `asked_in` takes precedence over the present one.
+    pub fn judge_end(
+        &self,
+        node: u64,
+        id: PartitionId,
+        end: Offset,
+        asked_in: Option<LeaderEpoch>,
+    ) -> Verdict {
         let (Some(epoch), Some(committed)) = (self.leads.get(&(node, id)), self.committed.get(&id)) else {
             return Ok(());
         };
+        let epoch = asked_in.as_ref().unwrap_or(epoch);
         match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
             Some((first, _)) if !self.is_given_up(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"

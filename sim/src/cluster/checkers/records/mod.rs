@@ -163,6 +163,8 @@ pub enum ClientResponse {
         partition: PartitionId,
         /// That offset.
         end: Offset,
+        /// The epoch in which the node led when the question arrived, if it did and the question was part of an exchange.
+        asked_in: Option<LeaderEpoch>,
     },
     /// A record is committed.
     Record {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_cluster::id::{PartitionId, RequestId};
+use rivven_cluster::id::{LeaderEpoch, PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::partition::replica::io::{Acks, Stamp};
 use rivven_cluster::partition::replicas::exchange::Question;
@@ -15,8 +15,8 @@ use crate::cluster::observe::questions::{answers, questions};
 #[derive(Clone, Copy)]
 enum Claim {
     Has(Stamp),
-    From(Consume),
-    End,
+    From { consume: Consume, asked_in: Option<LeaderEpoch> },
+    End { asked_in: Option<LeaderEpoch> },
     Deleted,
 }
 
@@ -30,21 +30,29 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub(super) fn note(&mut self, id: RequestId, request: &Request) {
+    /// Records the questions of a request. `leader_epoch` returns the epoch in which this process leads a partition.
+    pub(super) fn note(
+        &mut self,
+        id: RequestId,
+        request: &Request,
+        leader_epoch: impl Fn(PartitionId) -> Option<LeaderEpoch>,
+    ) {
         if !request.is_of_records() {
             return;
         }
         let session = request.exchange().map_or(id.value(), |exchange| exchange.session);
         self.sessions.insert(id, session);
         for (tag, partition, question) in questions(request) {
+            let asked_in =
+                if matches!(request, Request::Ask { .. }) { None } else { leader_epoch(partition) };
             let claim = match question.plain() {
                 _ if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) => {
                     None
                 }
                 _ if matches!(question, Question::Delete(_)) => Some(Claim::Deleted),
                 PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
-                PartitionRequest::Consume(consume) => Some(Claim::From(consume)),
-                PartitionRequest::Offsets => Some(Claim::End),
+                PartitionRequest::Consume(consume) => Some(Claim::From { consume, asked_in }),
+                PartitionRequest::Offsets => Some(Claim::End { asked_in }),
                 PartitionRequest::Produce(_) => None,
             };
             self.open.extend(claim.map(|claim| ((session, tag), (partition, claim))));
@@ -59,15 +67,21 @@ impl Claims {
             ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
-            ((partition, Claim::From(consume)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+            ((partition, Claim::From { consume, .. }), Answer::Consumed { batches, .. })
+                if !batches.is_empty() =>
+            {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
-            ((partition, Claim::From(consume)), Answer::Consumed { high_watermark: end, .. }) => {
-                (consume.from >= end && !consume.from_anybody)
-                    .then_some(ClientResponse::End { partition, end })
-            }
-            ((partition, Claim::End), Answer::Offsets { high_watermark: end, .. }) => {
-                Some(ClientResponse::End { partition, end })
+            (
+                (partition, Claim::From { consume, asked_in }),
+                Answer::Consumed { high_watermark: end, .. },
+            ) => (consume.from >= end && !consume.from_anybody).then_some(ClientResponse::End {
+                partition,
+                end,
+                asked_in,
+            }),
+            ((partition, Claim::End { asked_in }), Answer::Offsets { high_watermark: end, .. }) => {
+                Some(ClientResponse::End { partition, end, asked_in })
             }
             ((partition, Claim::Deleted), Answer::Offsets { start, .. }) => {
                 Some(ClientResponse::Deleted { partition, start })

@@ -8,7 +8,7 @@ use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
 use rivven_cluster::formation::Founding;
 use rivven_cluster::id::{PartitionId, RequestId};
-use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError};
+use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Peer, StartError};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
@@ -412,10 +412,9 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Assigns an ID to the request of a client and records who waits for the answer.
-    pub(super) fn admit(&mut self, attempt: Attempt, request: &Request) -> RequestId {
+    pub(super) fn admit(&mut self, attempt: Attempt) -> RequestId {
         self.last_request = self.last_request.next();
         self.requests.insert(self.last_request, attempt);
-        self.claims.note(self.last_request, request);
         self.last_request
     }
 

@@ -111,12 +111,14 @@ impl<A: Application> World<A> {
     pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
         // The operator has taken lost nodes out of the clients' reach.
         let is_listed = !self.roster.has_returned(node);
-        let Some(process) = self.host(node).process.as_mut().filter(|_| is_listed) else {
+        let Some(process) = self.hosts[super::place(node)].process.as_mut().filter(|_| is_listed) else {
             let delay = self.pause(client_key(attempt.client), 1, 100);
             let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
             return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
         };
-        let (id, from) = (process.admit(attempt, &request), attempt.sender.principal.role());
+        let (id, from) = (process.admit(attempt), attempt.sender.principal.role());
+        let key = self.roster.id(node);
+        process.claims.note(id, &request, |partition| self.checkers.leader_epoch(key, partition));
         let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
         let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
         self.connected.insert((attempt.client, node));
