@@ -83,7 +83,13 @@ impl Replicas {
         }
         match fetched.answer {
             _ if flight != WindowProgress::Ended => {}
-            Answer::Matches { .. } => hosted.park(from, fetch),
+            Answer::Matches { .. } => {
+                if self.windows.defer(from, id, fetch) {
+                    flight = WindowProgress::Stalled;
+                } else {
+                    hosted.park(from, fetch);
+                }
+            }
             // It may be a late one of an earlier epoch or session, and says nothing about the present ones.
             Answer::Refused(_) => self.send_deliveries(from, vec![without_records(id, fetched)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {

@@ -22,6 +22,12 @@
 //! ```
 //!
 //! A lost probe or echo is replaced at the next repeated fetch. Reordered messages cost a duplicate at most.
+//!
+//! # New leader epochs
+//!
+//! A follower discards the responses of earlier leader epochs. The leader *abandons* them, which frees the window, and sends the
+//! records again. But they still occupy the link, so a series of reassignments would add a window to its queue with each epoch.
+//! A third copy therefore waits until an echo, or the acknowledgment of a later response, shows that the first has left the link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,6 +39,9 @@ use crate::base::flow::Window;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
 use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
+
+/// Maximum number of leader epochs whose copies of a record share a link. With two, a single new epoch costs no round trip.
+const COPIES_MAX: usize = 2;
 
 /// Bytes in flight to each follower.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -56,6 +65,23 @@ struct Follower {
     waiting: FairQueue<PartitionId, PartitionId>,
     /// Number of the last probe that the follower has echoed.
     echoed: u64,
+    /// Number of the last piece that was sent.
+    last_sent: u64,
+    /// Highest number of a piece that was acknowledged.
+    last_acknowledged: u64,
+    /// Highest number of a piece that was abandoned. The acknowledgment of a later one clears `abandoned`.
+    last_abandoned: u64,
+    /// The last [`COPIES_MAX`] abandoned transfers of each partition, the oldest first.
+    abandoned: BTreeMap<PartitionId, VecDeque<Abandoned>>,
+    /// Fetches that wait for abandoned records to leave the link.
+    deferred: BTreeMap<PartitionId, Fetch>,
+}
+
+/// Records that no longer count toward the window, but may still occupy the link.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Abandoned {
+    fetch: Fetch,
+    last: Piece,
 }
 
 /// Records of one partition that the follower has not acknowledged.
@@ -69,6 +95,8 @@ struct InFlight {
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Piece {
+    /// Position among the pieces of all partitions for this follower.
+    number: u64,
     end: Offset,
     bytes: usize,
     /// Lowest number of a probe that travels behind it.
@@ -152,7 +180,8 @@ impl Windows {
     ) {
         let follower = self.followers.entry(node).or_default();
         let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, pieces: VecDeque::new() });
-        sent.pieces.push_back(Piece { end, bytes, probe: self.probes + 1 });
+        follower.last_sent += 1;
+        sent.pieces.push_back(Piece { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
         follower.bytes += bytes;
         // A single batch can exceed a piece.
         follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
@@ -169,14 +198,21 @@ impl Windows {
     ) -> WindowProgress {
         let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::Ended };
         let Some(sent) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
-        let before = core::mem::replace(&mut sent.fetch, fetch);
+        let before = sent.fetch;
         let mut arrived = 0;
         while let Some(piece) = sent.pieces.pop_front_if(|piece| piece.end <= fetch.at) {
             arrived += piece.bytes;
+            follower.last_acknowledged = follower.last_acknowledged.max(piece.number);
+        }
+        if follower.last_acknowledged > follower.last_abandoned {
+            follower.abandoned.clear();
         }
         let is_same_run = (before.session, before.leader_epoch) == (fetch.session, fetch.leader_epoch);
         let is_wanted = is_same_run && (before == fetch || !is_strict);
         let may_arrive = is_wanted && sent.pieces.front().is_some_and(|next| follower.echoed < next.probe);
+        if may_arrive {
+            sent.fetch = fetch;
+        }
         follower.window.acknowledge(now, arrived);
         self.release(node, arrived);
         if !may_arrive {
@@ -186,6 +222,25 @@ impl Windows {
         if arrived > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
 
+    /// Defers a fetch if too many copies of its records may still occupy the link. Returns `false` if it need not wait.
+    pub(super) fn defer(&mut self, node: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
+        let Some(follower) = self.followers.get_mut(&node) else { return false };
+        let is_queued_copy = |earlier: &&Abandoned| {
+            earlier.fetch.session == fetch.session
+                && earlier.fetch.leader_epoch < fetch.leader_epoch
+                && earlier.last.end > fetch.at
+                && earlier.last.number > follower.last_acknowledged
+                && earlier.last.probe > follower.echoed
+        };
+        let copies = follower.abandoned.get(&partition).into_iter().flatten().filter(is_queued_copy).count();
+        if copies < COPIES_MAX {
+            follower.deferred.remove(&partition);
+            return false;
+        }
+        follower.deferred.insert(partition, fetch);
+        true
+    }
+
     /// Returns the next probe of the leader with this session.
     pub(super) fn next_probe(&mut self, session: NodeEpoch) -> WindowProbe {
         self.probes += 1;
@@ -193,21 +248,30 @@ impl Windows {
     }
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
-    /// acknowledged, each of them once.
+    /// acknowledged, and the deferred fetches, each of them once.
     pub(super) fn note_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
+        let deferred = core::mem::take(&mut follower.deferred);
         let before = follower.echoed;
         follower.echoed = before.max(probe.number);
         let is_passed = |piece: &Piece| before < piece.probe && piece.probe <= follower.echoed;
         let passed = follower.in_flight.iter().filter(|(_, sent)| sent.pieces.front().is_some_and(is_passed));
-        passed.map(|(partition, sent)| (*partition, sent.fetch)).collect()
+        passed.map(|(partition, sent)| (*partition, sent.fetch)).chain(deferred).collect()
     }
 
     /// Handles that nothing of this partition is in flight to a follower any longer.
     pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
-        if let Some(sent) = self.followers.get_mut(&node).and_then(|it| it.in_flight.remove(&partition)) {
-            self.release(node, sent.pieces.iter().map(|piece| piece.bytes).sum());
+        let Some(follower) = self.followers.get_mut(&node) else { return };
+        let Some(sent) = follower.in_flight.remove(&partition) else { return };
+        if let Some(last) = sent.pieces.back().copied() {
+            follower.last_abandoned = follower.last_abandoned.max(last.number);
+            let abandoned = follower.abandoned.entry(partition).or_default();
+            if abandoned.len() == COPIES_MAX {
+                abandoned.pop_front();
+            }
+            abandoned.push_back(Abandoned { fetch: sent.fetch, last });
         }
+        self.release(node, sent.pieces.iter().map(|piece| piece.bytes).sum());
     }
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
@@ -219,5 +283,55 @@ impl Windows {
         for node in gone {
             self.forget(node, partition);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{LeaderEpoch, TopicId};
+
+    fn partition(number: u32) -> PartitionId {
+        PartitionId { topic: TopicId::new(1), number }
+    }
+
+    fn fetch_in(epoch: u64) -> Fetch {
+        Fetch {
+            session: NodeEpoch::new(1),
+            leader_epoch: LeaderEpoch::new(epoch),
+            at: Offset::new(0),
+            last_epoch: None,
+            knows: (Offset::new(0), Offset::new(0)),
+        }
+    }
+
+    /// Returns windows that have sent a record in epochs 1 and 2 and deferred the fetch of epoch 3, and the follower.
+    fn after_two_copies() -> (Windows, NodeId) {
+        let mut windows = Windows::new(usize::MAX);
+        let node = NodeId::new(2).unwrap();
+        for epoch in [1, 2] {
+            assert!(!windows.defer(node, partition(0), fetch_in(epoch)));
+            windows.note_sent(node, partition(0), fetch_in(epoch), Offset::new(1), 1000);
+            windows.note_fetch(Instant::ORIGIN, node, partition(0), fetch_in(epoch + 1), false);
+        }
+        assert!(windows.defer(node, partition(0), fetch_in(3)));
+        (windows, node)
+    }
+
+    #[test]
+    fn third_copy_waits_for_an_echo() {
+        let (mut windows, node) = after_two_copies();
+        let probe = windows.next_probe(NodeEpoch::new(1));
+        assert_eq!(windows.note_echo(node, probe), [(partition(0), fetch_in(3))]);
+        assert!(!windows.defer(node, partition(0), fetch_in(3)));
+    }
+
+    #[test]
+    fn acknowledgment_of_a_later_response_admits_the_third_copy() {
+        let (mut windows, node) = after_two_copies();
+        let at = Offset::new(1);
+        windows.note_sent(node, partition(1), fetch_in(1), at, 1000);
+        windows.note_fetch(Instant::ORIGIN, node, partition(1), Fetch { at, ..fetch_in(1) }, false);
+        assert!(!windows.defer(node, partition(0), fetch_in(3)));
     }
 }
