@@ -18,7 +18,7 @@ use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureSc
 
 use super::{
     Endpoint, EndpointRole, Environment, TlsSettings, check_chain, endpoint_config, in_tls, secrets,
-    transport_config,
+    transport_config, with_tokens,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -89,16 +89,13 @@ impl Endpoint {
     pub(in crate::quic) fn config_for_newcomer(&self) -> Option<Arc<quinn::ServerConfig>> {
         let (TlsSettings { crypto, wall, entropy, .. }, Credentials { chain, authorities, key, .. }) =
             self.source();
-        let tls = rustls::ServerConfig::builder_with_details(crypto, wall)
+        let tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
         tls.alpn_protocols = [INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
-        let mut config = quinn::ServerConfig::new(
-            Arc::new(QuicServerConfig::try_from(tls).ok()?),
-            Arc::new(secrets(entropy).1),
-        );
+        let mut config = with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
         let mut transport = transport_config(&EndpointRole::Node);
         transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);

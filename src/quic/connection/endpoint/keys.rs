@@ -3,8 +3,13 @@
 //! quinn implements its traits only for the keys of ring if any crate of the application enables that library. These
 //! types implement them for the library that this crate uses.
 
+use core::time::Duration;
+use std::sync::Arc;
+
 use crypto::{aead, hkdf, hmac};
+use quinn::crypto::rustls::QuicServerConfig;
 use quinn::crypto::{AeadKey, CryptoError, HandshakeTokenKey, HmacKey};
+use rustls::time_provider::TimeProvider;
 
 use crate::base::rng::Seed;
 
@@ -17,6 +22,29 @@ pub(super) fn secrets(entropy: Seed) -> ([u8; 32], TokenKey) {
         bytes
     };
     (key(), TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key())))
+}
+
+/// Returns a server configuration whose tokens take their key and their timestamps from the endpoint's environment.
+pub(super) fn with_tokens(
+    crypto: QuicServerConfig,
+    entropy: Seed,
+    wall: Arc<dyn TimeProvider>,
+) -> quinn::ServerConfig {
+    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).1));
+    let mut tokens = quinn::ValidationTokenConfig::default();
+    tokens.sent(0);
+    config.validation_token_config(tokens).time_source(Arc::new(TokenClock(wall)));
+    config
+}
+
+/// The clock by which retry tokens expire. By default, quinn reads that of the system, even in a simulation.
+struct TokenClock(Arc<dyn TimeProvider>);
+
+impl quinn::TimeSource for TokenClock {
+    #[expect(clippy::disallowed_types, reason = "quinn requires this type")]
+    fn now(&self) -> std::time::SystemTime {
+        std::time::UNIX_EPOCH + Duration::from_secs(self.0.current_time().map_or(0, |now| now.as_secs()))
+    }
 }
 
 /// The key for stateless resets.

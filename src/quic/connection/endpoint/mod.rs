@@ -30,7 +30,7 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
 use self::acceptor::Acceptor;
-use self::keys::{ResetKey, secrets};
+use self::keys::{ResetKey, secrets, with_tokens};
 use super::congestion::Congestion;
 use super::names::{Names, Resolver, SystemResolver};
 use super::trust::{Trust, verify};
@@ -449,15 +449,12 @@ fn acceptor(
     let tls = Arc::new(tls);
     let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(*entropy).1));
+    let mut config = with_tokens(crypto, *entropy, Arc::clone(wall));
     let mut transport = transport_config(purpose);
     if matches!(purpose, EndpointRole::Node) {
         transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
     }
     config.transport_config(Arc::new(transport)).migration(false);
-    let mut tokens = quinn::ValidationTokenConfig::default();
-    tokens.sent(0);
-    config.validation_token_config(tokens);
     Ok(Some(Acceptor { quic: config, tls, verifier }))
 }
 
