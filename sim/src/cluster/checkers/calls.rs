@@ -27,7 +27,8 @@ impl Checkers {
         if report.may_follow_suspension && self.service.was_suspended(began) {
             return self.exempt(Exemption::AccessSuspended);
         }
-        if report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
+        let is_for_records = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
+        if is_for_records && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
             return self.exempt(Exemption::OutdatedPolicy);
         }
         let removed: Vec<u64> = self.removed().collect();
