@@ -68,8 +68,10 @@ fn survivor_continues_with_a_copy_that_is_newer_than_its_log() {
 fn cluster_time_continues_from_a_copy_that_is_newer_than_the_log() {
     let (mut nodes, survivor) = Nodes::with_absent_voter(0);
     nodes.cluster.pass(2 * SECOND);
-    nodes.put(400, 4);
+    nodes.put(399, 4);
     let written = nodes.cluster.nodes.values().map(|node| node.cluster_state().time()).max().unwrap();
+    // Other entries also advance the time, but only a command shows it to the rows.
+    nodes.put(400, 4);
     nodes.start(survivor, &survivor.to_string()).unwrap();
     let is_ahead = (0..6000).any(|_| {
         nodes.cluster.pass(SECOND / 100);
@@ -77,6 +79,7 @@ fn cluster_time_continues_from_a_copy_that_is_newer_than_the_log() {
         matches!(ready, Err(NotReady::FetchingState { gap: StateGap::Ahead, .. }))
     });
     assert!(is_ahead);
+    assert!(nodes.cluster.nodes[&survivor].cluster_state().time() < written);
     let durable = nodes.recover(survivor);
     nodes.cluster.disk(survivor).durable = durable;
     nodes.start(survivor, &survivor.to_string()).unwrap();
