@@ -128,8 +128,6 @@ exemptions! {
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
         manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
-    SpaceAdded "an operator adds space for a state that the quorum awaits"
-        manual("state_on_disk", "For rows, that is an estimate: the receiver reads them once more, and assumes that additional rows take twice their size."),
     UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
         manual("access", "A write that was in flight can end with an unknown outcome."),

@@ -2,13 +2,13 @@
 
 use rivven_cluster::driver::backup::{BackupError, verify_database};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Durable, Problem};
+use rivven_cluster::node::Durable;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
 use super::process::Process;
-use crate::cluster::checkers::{Exemption, Rule};
+use crate::cluster::checkers::Rule;
 use crate::cluster::faults::damaged_nodes;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Call, Ticket};
@@ -62,28 +62,6 @@ impl<A: Application> World<A> {
         {
             let what = format!("node {} could not continue alone: {error}", self.roster.id(node));
             self.checkers.broken(Rule::Database, what);
-        }
-    }
-
-    /// Doubles the disks that have no room for their state, if the quorum awaits a state. No deletion can commit then.
-    pub(super) fn add_space_for_quorum(&mut self) {
-        let Some(limits) = self.scenario.shape.on_disk.filter(|limits| limits.fills) else { return };
-        let (mut is_awaited, mut too_small) = (false, Vec::new());
-        for host in &self.hosts {
-            let Some(node) = host.process.as_ref().and_then(|process| process.node()) else { continue };
-            for problem in node.health().problems {
-                is_awaited |= matches!(problem, Problem::QuorumAwaitsState { .. });
-                if matches!(problem, Problem::NoRoomForState { .. }) {
-                    too_small.push(&host.disk.database.device);
-                }
-            }
-        }
-        if !is_awaited {
-            return;
-        }
-        for device in too_small {
-            device.set_capacity(2 * limits.capacity);
-            self.checkers.exempt(Exemption::SpaceAdded);
         }
     }
 
