@@ -90,7 +90,8 @@ async fn dropped_member_is_declared_dead_and_rejoins_with_its_id() {
         state(&first).await == Some(State::Alive) && state(&second).await == Some(State::Alive)
     })
     .await;
-    assert_eq!(back.lifecycle(), Lifecycle::Active);
+    // The others see it alive as soon as its request arrives, which is before it has their answer.
+    until("it has joined", 10, async || back.lifecycle() == Lifecycle::Active).await;
 }
 
 /// The runtime has one thread, so no task of the dropped member runs before the port is bound again.
