@@ -60,7 +60,7 @@ pub enum StopObstacle {
     /// The cluster has no leader, so nothing is known for certain.
     #[error("the cluster has no leader")]
     NoLeader,
-    /// A joint membership change is in progress.
+    /// A joint membership change is in progress, or the voters have changed during the call.
     #[error("a membership change is in progress")]
     MembershipChanges,
     /// The other voters that are ready, and connected to one of them, are no quorum.
@@ -91,6 +91,8 @@ struct View {
     pending_joins: Vec<PendingJoin>,
     /// The nodes to which it has a connection.
     reached: BTreeSet<NodeId>,
+    /// The voters, if it has applied every entry that it knows to be committed.
+    voters: Option<Vec<NodeId>>,
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
@@ -134,9 +136,11 @@ impl Client {
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = listed.leader.filter(|_| metadata.is_some());
         let (mut members, mut pending_joins, mut ready) = (Vec::new(), Vec::new(), Ready::new());
+        let mut is_list_current = false;
         for (member, view) in answers {
             if Some(member.node) == listed.leader {
                 pending_joins = view.pending_joins;
+                is_list_current = view.voters == Some(voters_of(&listed));
             }
             if member.not_ready.is_none() {
                 ready.insert(member.node, view.reached);
@@ -145,6 +149,13 @@ impl Client {
         }
         for member in &mut members {
             member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
+        }
+        // A leader lists a committed change only once it has applied it. The read of the metadata has waited for that.
+        let allows_stop = members.iter().any(|member| member.stop_obstacle.is_none());
+        if allows_stop && !is_list_current && voters_of(&self.members().await?) != voters_of(&listed) {
+            for member in &mut members {
+                member.stop_obstacle = Some(StopObstacle::MembershipChanges);
+            }
         }
         let topics = metadata.iter().flat_map(Metadata::topics);
         let under_replicated = topics.map(|(_, topic)| count_under_replicated(topic)).sum();
@@ -191,6 +202,8 @@ impl Client {
         }
         let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
         let reached = up.filter_map(|peer| peer.node).collect();
+        let caught_up = status.raft.as_ref().filter(|raft| raft.indexes.applied >= raft.indexes.commit);
+        let voters = caught_up.map(|raft| raft.voters.clone());
         found.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
             found.alarms.extend(machine.difference.iter().map(ToString::to_string));
@@ -199,13 +212,17 @@ impl Client {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let ready = status.check_ready();
             found.not_ready = ready.err().map(|reason| reason.to_string());
-            return Ok(View { pending_joins: Vec::new(), reached });
+            return Ok(View { pending_joins: Vec::new(), reached, voters });
         };
         found.alarms.extend(health.alarms());
         found.not_ready = health.ready.err().map(|reason| reason.to_string());
         found.problems = health.problems;
-        Ok(View { pending_joins: health.pending_joins, reached })
+        Ok(View { pending_joins: health.pending_joins, reached, voters })
     }
+}
+
+fn voters_of(members: &Members) -> Vec<NodeId> {
+    members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
 fn count_under_replicated(topic: &Topic) -> usize {
@@ -233,8 +250,7 @@ fn stop_obstacle(
     }
     let others =
         |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
-    let voters = members.members.iter().filter(|member| member.part == Part::Voter);
-    let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+    let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
     let (most, needed) = (reach(&others(&voters), ready).max().unwrap_or(0), voters.len() / 2 + 1);
     if most < needed && voters.contains(&node) {

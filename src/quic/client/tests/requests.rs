@@ -61,6 +61,28 @@ async fn raising_the_feature_level_stays_unknown_until_an_answer_settles_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn learner_cannot_be_stopped_if_the_leader_applies_its_promotion_during_the_call() {
+    let list = |part| {
+        let matched = Some(LogIndex::default());
+        let member = |node, part| MemberStatus { node: id(node), part, address: None, matched, silent: None };
+        let members = vec![member(1, Part::Voter), member(2, part)];
+        let (suspended, removed) = Default::default();
+        Reply::Members(Box::new(Members {
+            leader: Some(id(1)),
+            is_joint: false,
+            members,
+            suspended,
+            removed,
+        }))
+    };
+    for (later, can_stop) in [(Part::Learner, true), (Part::Voter, false)] {
+        let client = Cluster::default().replies([list(Part::Learner), list(later)]).client();
+        let health = client.cluster_health().await.unwrap();
+        assert_eq!(health.members[1].stop_obstacle.is_none(), can_stop);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn view_of_a_follower_is_returned_after_the_timeout_but_proves_no_leader() {
     let (members, suspended, removed) = Default::default();
     let view = Members { leader: Some(id(1)), is_joint: false, members, suspended, removed };
