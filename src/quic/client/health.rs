@@ -253,7 +253,8 @@ fn stop_obstacle(
     let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
     let (most, needed) = (reach(&others(&voters), ready).max().unwrap_or(0), voters.len() / 2 + 1);
-    if most < needed && voters.contains(&node) {
+    // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
+    if most < needed {
         return Some(StopObstacle::Quorum { ready: most, needed });
     }
     let mut endangered = metadata.partitions_of(node).filter_map(|id| {
@@ -292,6 +293,20 @@ mod tests {
         assert!(well.is_healthy());
         assert!(!ClusterHealth { suspended: vec![node], ..well.clone() }.is_healthy());
         assert!(!ClusterHealth { under_replicated: 1, ..well }.is_healthy());
+    }
+
+    #[test]
+    fn learner_can_be_stopped_only_if_the_voters_have_a_quorum() {
+        let [a, b, c] = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
+        let member = |node, part| MemberStatus { node, part, address: None, matched: None, silent: None };
+        let members = vec![member(a, Part::Voter), member(b, Part::Voter), member(c, Part::Learner)];
+        let (suspended, removed) = Default::default();
+        let listed = Members { leader: Some(a), is_joint: false, members, suspended, removed };
+        let obstacle = |ready: &Ready| stop_obstacle(c, ready, &listed, Some(&Metadata::default()));
+        let mut ready = Ready::from([(a, [b].into()), (b, [a].into())]);
+        assert_eq!(obstacle(&ready), None);
+        ready.remove(&b);
+        assert_eq!(obstacle(&ready), Some(StopObstacle::Quorum { ready: 1, needed: 2 }));
     }
 
     #[test]

@@ -3,21 +3,22 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::script::{Cluster, id};
+use super::script::{Cluster, address, id};
 use crate::application::kv::{Answer, Transaction};
 use crate::application::state_machine::Context;
 use crate::application::typed::Replicated;
 use crate::application::typed::encoding::{CommandResult, QueryResult};
 use crate::base::codec;
-use crate::base::id::LogIndex;
+use crate::base::id::{BootId, LogIndex, Term};
 use crate::client::{ClientError, PartitionError};
-use crate::node::{MemberStatus, Members, Part, Rejection, Reply};
+use crate::formation::FormationState;
+use crate::node::{MemberStatus, Members, Part, RaftStatus, Rejection, Reply, Stats, Status};
 use crate::partition::metadata::{Outcome, Recovery, Refusal};
 use crate::partition::retention::Retention;
 use crate::quic::client::access::AccessError;
 use crate::quic::client::partition_manager::{NewTopic, TopicChanges};
 use crate::quic::client::tokens::TokenError;
-use crate::raft::Position;
+use crate::raft::{Indexes, Position, Role};
 
 fn ordered(answer: Result<Outcome, Refusal>) -> Reply {
     Reply::Ordered { at: Position::default(), answer: Box::new(answer) }
@@ -65,7 +66,8 @@ async fn learner_cannot_be_stopped_if_the_leader_applies_its_promotion_during_th
     let list = |part| {
         let matched = Some(LogIndex::default());
         let member = |node, part| MemberStatus { node: id(node), part, address: None, matched, silent: None };
-        let members = vec![member(1, Part::Voter), member(2, part)];
+        let leader = MemberStatus { address: Some(address(id(1))), ..member(1, Part::Voter) };
+        let members = vec![leader, member(2, part)];
         let (suspended, removed) = Default::default();
         Reply::Members(Box::new(Members {
             leader: Some(id(1)),
@@ -76,10 +78,37 @@ async fn learner_cannot_be_stopped_if_the_leader_applies_its_promotion_during_th
         }))
     };
     for (later, can_stop) in [(Part::Learner, true), (Part::Voter, false)] {
-        let client = Cluster::default().replies([list(Part::Learner), list(later)]).client();
+        // Without a report of the leader's health, the client takes its readiness from the status.
+        let empty = || Reply::Answer { applied: LogIndex::default(), answer: Bytes::new() };
+        let replies = [list(Part::Learner), status_of_lagging_leader(), empty(), empty(), list(later)];
+        let client = Cluster::default().replies(replies).client();
         let health = client.cluster_health().await.unwrap();
         assert_eq!(health.members[1].stop_obstacle.is_none(), can_stop);
     }
+}
+
+fn status_of_lagging_leader() -> Reply {
+    let (node, last) = (id(1), LogIndex::new(2));
+    let raft = RaftStatus {
+        role: Role::Leader,
+        term: Term::new(1),
+        leader: Some(node),
+        indexes: Indexes { last, persisted: last, commit: last, applied: LogIndex::new(1) },
+        voters: vec![node],
+        learners: vec![id(2)],
+    };
+    Reply::Status(Box::new(Status {
+        node,
+        address: address(node),
+        boot: BootId::new(1),
+        formation: FormationState::default(),
+        refusal: None,
+        raft: Some(raft),
+        peers: Vec::new(),
+        gossip: None,
+        stats: Stats::default(),
+        halted: None,
+    }))
 }
 
 #[tokio::test(start_paused = true)]
