@@ -92,6 +92,16 @@ pub(super) struct Survey {
     pub(super) of: Revision,
     pub(super) after: Option<Bytes>,
     pub(super) bytes: u64,
+    pub(super) old_rows: OldRows,
+}
+
+/// The part of the receiver's own rows that a survey has measured.
+#[derive(Default)]
+pub(super) struct OldRows {
+    pub(super) bytes: u64,
+    /// The key after which the measurement continues.
+    pub(super) after: Option<Bytes>,
+    pub(super) has_ended: bool,
 }
 
 /// What a replay does with a call that the journal does not have next.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
-use super::engine::{Engine, Survey};
+use super::engine::{Engine, OldRows, Survey, attempt};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
 use super::messages::{FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
 use super::spool::{COPY, Content, Spool, Verification};
@@ -133,7 +133,8 @@ impl Engine {
             }
         }
         if let Some(survey) = self.fetch.survey.take_if(|it| it.of == piece.of && it.after == piece.after) {
-            return Ok(self.survey(survey.bytes + length, piece));
+            let old_rows = self.measure_old_rows(survey.old_rows, length);
+            return Ok(self.survey(survey.bytes + length, old_rows, piece));
         }
         let Some(spool) = &mut self.fetch.spool else {
             // The first piece releases the space of the old rows.
@@ -147,7 +148,8 @@ impl Engine {
         let bytes = spool.end.offset + length;
         if !self.space.can_spare(bytes) {
             self.discard_spool()?;
-            return Ok(self.survey(bytes, piece));
+            let old_rows = self.measure_old_rows(OldRows::default(), length);
+            return Ok(self.survey(bytes, old_rows, piece));
         }
         if bytes >= self.fetch.stopped_at || piece.is_last {
             self.fetch.missing_bytes = None;
@@ -158,12 +160,38 @@ impl Engine {
         Ok(true)
     }
 
+    /// Measures the next rows of the database, up to twice the `length` of a piece.
+    ///
+    /// The size in the stamp can be far too low, because a short command can write large rows. The pieces in the spool have
+    /// fitted without the space of the old rows, so the measurement only has to stay ahead of the later ones.
+    fn measure_old_rows(&mut self, measured: OldRows, length: u64) -> OldRows {
+        if measured.has_ended {
+            return measured;
+        }
+        let version = self.head_version();
+        let limit = measured.bytes + 2 * length;
+        let mut bytes = measured.bytes;
+        let mut after = None;
+        // An unreadable row only ends the measurement, because the copy is about to replace it.
+        let _ = attempt(|| {
+            self.committed()?.rows_as(version, measured.after.as_deref(), &mut |key, value| {
+                bytes += length_of(key) + length_of(value);
+                if bytes >= limit {
+                    after = Some(Bytes::copy_from_slice(key));
+                }
+                bytes < limit
+            })
+        });
+        OldRows { bytes, after, has_ended: bytes < limit }
+    }
+
     /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
-    fn survey(&mut self, bytes: u64, piece: &RowsPiece) -> bool {
+    fn survey(&mut self, bytes: u64, old_rows: OldRows, piece: &RowsPiece) -> bool {
+        let size = self.stamp.size.max(old_rows.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
-        let needed = bytes + bytes.saturating_sub(self.stamp.size);
+        let needed = bytes + bytes.saturating_sub(size);
         let earlier = self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at && !piece.is_last);
-        let fits = self.has_room(needed, self.stamp.size + self.stamp.journal_bytes + self.space.reusable);
+        let fits = self.has_room(needed, size + self.stamp.journal_bytes + self.space.reusable);
         if fits {
             self.fetch.missing_bytes = earlier;
         } else {
@@ -171,7 +199,7 @@ impl Engine {
         }
         self.fetch.in_place = (fits && piece.is_last).then_some(piece.of);
         self.fetch.survey =
-            (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes });
+            (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes, old_rows });
         fits
     }
 

@@ -507,3 +507,26 @@ fn closed_database_can_neither_keep_its_state_nor_be_tampered_with() {
     stored.handle.lock().close();
     assert_eq!(inspect(), [false; 2]);
 }
+
+#[test]
+fn survey_measures_the_old_rows_piece_by_piece() {
+    let stored = behind().reserve_bytes(4);
+    let mut engine = stored.handle.lock();
+    for key in [b"a", b"b", b"c"] {
+        engine.database().unwrap().insert(key, &[1; 999]).unwrap();
+    }
+    engine.write(Vec::new(), false).unwrap();
+    engine.space.directory = Some(Disk::with_free(0));
+    let piece = |after, key: &'static str, is_last| {
+        let rows = vec![(Bytes::from(key), Bytes::from(vec![1_u8; 400]))];
+        Piece::Rows(RowsPiece { rows, ..one_row(after, is_last) })
+    };
+    for (after, key, measured) in [(None, "a", 1000), (Some("a"), "b", 2000)] {
+        assert!(receive(&mut engine, &piece(after, key, false)));
+        let old_rows = &engine.fetch.survey.as_ref().unwrap().old_rows;
+        assert_eq!(old_rows.bytes, measured);
+        assert_eq!(old_rows.after, Some(Bytes::from(key)));
+    }
+    assert!(receive(&mut engine, &piece(Some("b"), "c", true)));
+    assert_eq!(engine.fetch.in_place, Some(LATER));
+}
