@@ -88,8 +88,27 @@ impl Checkers {
         self.exempt(Exemption::FounderMissing);
     }
 
+    /// Records the progress of a large state that the quorum awaits. `now` is in milliseconds.
+    ///
+    /// Progress restarts the recovery time, unless that has already expired.
+    pub(crate) fn quorum_awaits_state(&mut self, shape: &Shape, bytes: u64, now: u64) {
+        let deadline = shape.faults_until.max(self.awaited_until) + shape.service_bound();
+        if bytes > self.awaited_bytes && now < deadline {
+            self.awaited_until = now;
+        }
+        self.awaited_bytes = bytes;
+    }
+
     /// Checks the calls of the application's clients, in any run.
     pub(super) fn judge_liveness(&mut self, shape: &Shape, history: &History) {
+        if self.awaited_until > shape.faults_until {
+            self.exempt(Exemption::QuorumFetches);
+        }
+        let shape = &Shape {
+            faults_until: shape.faults_until.max(self.awaited_until),
+            quorum_until: shape.quorum_until.max(self.awaited_until),
+            ..shape.clone()
+        };
         self.count_all(Rule::Liveness, to_u64(judged(shape, history).count()));
         self.note(Liveness::judge(shape, history));
         for _ in judged(shape, history).filter(|operation| lacks_session(operation)) {

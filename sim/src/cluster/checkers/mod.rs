@@ -217,6 +217,10 @@ pub struct Checkers {
     pub(crate) backup_bytes: usize,
     /// Bytes that the nodes without their state have fetched so far.
     pub(crate) fetched_bytes: u64,
+    /// Bytes fetched of a large state that the quorum awaits.
+    awaited_bytes: u64,
+    /// Time at which they last grew, in milliseconds.
+    awaited_until: u64,
     service: Service,
     health: Health,
     conservation: Conservation,

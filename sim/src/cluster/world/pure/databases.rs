@@ -2,7 +2,7 @@
 
 use rivven_cluster::driver::backup::{BackupError, verify_database};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::Durable;
+use rivven_cluster::node::{Durable, Problem};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
@@ -14,6 +14,7 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};
+use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::{Draw, pick};
 
 /// Number of calls that clients have made in another cluster.
@@ -62,6 +63,27 @@ impl<A: Application> World<A> {
         {
             let what = format!("node {} could not continue alone: {error}", self.roster.id(node));
             self.checkers.broken(Rule::Database, what);
+        }
+    }
+
+    /// Records the progress of a large state on a slow link, if the quorum awaits it.
+    pub(super) fn watch_awaited_state(&mut self) {
+        let shape = &self.scenario.shape;
+        if shape.link_kbits == 0 || shape.on_disk.is_none_or(|limits| !limits.fills) {
+            return;
+        }
+        let mut is_awaited = false;
+        let mut fetched = 0;
+        for node in self.hosts.iter().filter_map(|host| host.process.as_ref()?.node()) {
+            let health = node.health();
+            is_awaited |= health.problems.iter().any(|it| matches!(it, Problem::QuorumAwaitsState { .. }));
+            // The retries of a node without room are no progress.
+            if !health.problems.iter().any(|it| matches!(it, Problem::NoRoomForState { .. })) {
+                fetched += health.state_bytes_fetched.unwrap_or(0);
+            }
+        }
+        if is_awaited {
+            self.checkers.quorum_awaits_state(shape, fetched, self.now / MILLISECOND);
         }
     }
 

@@ -18,6 +18,7 @@ const SAMPLE: u64 = 8;
 impl<A: Application> World<A> {
     /// Ends the present quiet phase if its work is done. Looks again later if not.
     pub(super) fn end_phase(&mut self) {
+        self.watch_awaited_state();
         let (now, shape) = (self.now / MILLISECOND, &mut self.scenario.shape);
         if now >= shape.work_until {
             return;
@@ -47,6 +48,7 @@ impl<A: Application> World<A> {
 
     /// Ends the run when every client has its answer and every node that is not lost has caught up.
     pub(super) fn check(&mut self) {
+        self.watch_awaited_state();
         let (now, shape) = (self.now / MILLISECOND, &self.scenario.shape);
         let is_idle = self.clients.iter().all(Client::is_idle);
         let can_end = if self.is_watched { self.has_settled(is_idle) } else { is_idle || now >= shape.ends };
