@@ -91,9 +91,15 @@ impl Lineages {
         from: NodeId,
         greeting: &Greeting,
     ) -> Finding {
-        let Some(own) = cx.cluster_state.lineage().filter(|_| !is_revoked(cx, from)) else {
+        let Some(own) = cx.cluster_state.lineage() else { return Finding::Nothing };
+        if is_revoked(cx, from) {
+            // An operator may have revoked a lost member. After a restore, only an answer stops that node.
+            let is_left_behind = greeting.lineage != own && own.continues(&greeting.lineage);
+            if is_left_behind && !greeting.is_answer {
+                answer(cx, from, greeting);
+            }
             return Finding::Nothing;
-        };
+        }
         let is_at_link = greeting.is_answer && cx.links.node_at(&greeting.dialed) == Some(from);
         if greeting.lineage != own {
             self.note_foreign(cx, from, greeting);

@@ -1,10 +1,12 @@
 //! Which generations stop a node, whom it believes, and how a stop is undone.
 
 use super::*;
+use crate::application::access::{Change, Revocation};
 use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, ClusterId};
 use crate::base::time::WallSeconds;
 use crate::formation::VoterSet;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{Halt, Input, Reply, Request, StartError, compat};
 use crate::raft::Step;
@@ -115,6 +117,25 @@ fn recovery_of_a_restored_node_still_counts_as_a_restore() {
     start(&mut cluster, 1);
     cluster.pass(SECOND * 10);
     assert_eq!(cluster.nodes[&1].cx.cluster_state.descent().unwrap().origin, Origin::Restore);
+}
+
+#[test]
+fn revoked_former_member_stops_when_it_meets_the_restored_node() {
+    let mut cluster = three();
+    for node in 1..=3 {
+        cluster.stop(node);
+    }
+    let durable = &mut cluster.disk(1).durable;
+    let restore = durable.survive_from(id(1), id(1), WallSeconds(200_000_000), (Origin::Restore, None));
+    durable.apply(&restore.unwrap().batch);
+    start(&mut cluster, 1);
+    cluster.pass(SECOND * 10);
+    let revoke = Change::Revoke(Revocation::Name("node-2".parse().unwrap()));
+    cluster.ask(1, Caller::Operator, NodeRequest::ChangePolicy(revoke).into());
+    assert!(is_revoked(&cluster.nodes[&1].cx, id(2)));
+    start(&mut cluster, 2);
+    cluster.pass(SECOND * 10);
+    assert_eq!(superseded(&cluster), [2]);
 }
 
 #[test]
