@@ -244,7 +244,9 @@ impl<A: Application> World<A> {
             }
             state.disk.finish_tidying();
             let Ok(durable) = state.disk.look(&owner(id)) else { continue };
-            let files = state.disk.files().into_iter().filter(|(name, _)| !name.starts_with("quarantine"));
+            // Only the operator deletes quarantined files, so the limit does not cover them.
+            let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
+            let files = state.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
             let usage = LogUsage {
                 used: files.map(|(_, bytes)| to_u64(bytes.len())).sum(),
                 records: durable
