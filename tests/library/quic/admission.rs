@@ -59,6 +59,7 @@ async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
     let mut cluster = prepare(builder(1));
     // One address gets at most half of the connections, so that others are left for other addresses.
     cluster.launch(1, |node| node.limits.client_connections_max = 2).await.expect("a node");
+    cluster.wait_ready().await.expect("it is ready");
     let credentials = issue(cluster.authority(), "test", Caller::Client);
     let first = client(&cluster, &credentials);
     first.put("key", "value").await.expect("there is a place");
@@ -97,6 +98,7 @@ async fn ca_is_rotated_while_both_are_trusted() {
     let (certificate, key) = files(&old, Caller::Node(node(1)), "node");
     let of_node = Credentials::read(&both_path, &certificate, &key).expect("sound files");
     cluster.launch(1, |node| node.credentials = of_node).await.expect("a node");
+    cluster.wait_ready().await.expect("it is ready");
     let (certificate, key) = files(&new, Caller::Client, "client");
     let of_client = Credentials::read(&both_path, &certificate, &key).expect("sound files");
     client(&cluster, &of_client).put("key", "value").await.expect("the new authority is trusted");

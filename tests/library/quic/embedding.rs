@@ -119,7 +119,9 @@ async fn part_of_the_process_survives_a_restart_and_a_join() {
     for place in 0..3 {
         nodes.push(start(place).await);
     }
-    nodes[2].0.wait_ready().await.unwrap();
+    for (node, _) in &nodes {
+        node.wait_ready().await.unwrap();
+    }
     let session = nodes[0].0.client().open_session(Duration::from_secs(600)).await.unwrap();
     session.typed::<Counter>().apply(&1).await.unwrap();
     for (config, (node, _)) in configs.iter().zip(&nodes) {
@@ -212,6 +214,10 @@ async fn application_sees_reachable_members_and_acts_as_an_operator() {
     nodes.push(RaftNode::new(configs[2].clone()).await.unwrap());
     reachability.wait_for(|it| it.unreachable.is_empty()).await.unwrap();
 
+    // A reachable node may not have started Raft yet, and then cannot take over.
+    for node in &nodes {
+        node.wait_ready().await.unwrap();
+    }
     let operator = nodes[0].operator_client().await.unwrap();
     for leader in [2, 1] {
         assert_eq!(operator.transfer_leadership(Some(id(leader))).await, Ok(Some(id(leader))));

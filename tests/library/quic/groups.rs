@@ -51,7 +51,10 @@ async fn each_record_is_delivered_once_across_rebalances() {
     tick_off(&mut due, &next(&mut first).await);
     let mut second = join(&partitions).await;
     let mut news = second.subscribe();
-    timeout(PATIENCE, news.recv()).await.expect("in time").expect("it gains a partition");
+    // The member runs in its own task, and may have gained its partitions before the subscription.
+    if second.partitions().is_empty() {
+        timeout(PATIENCE, news.recv()).await.expect("in time").expect("it gains a partition");
+    }
     partitions.add_partitions("orders", 2).await.expect("they are added");
     due.extend(produce(&partitions, 40..100).await);
     tick_off(&mut due, &next(&mut second).await);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rivven_cluster::driver::DriverError;
 use rivven_cluster::formation::{FormationState, Refusal};
-use rivven_cluster::node::{Caller, Config, Halt, Members, Part, Rejection};
+use rivven_cluster::node::{Caller, Config, Halt, Members, Part, Rejection, Status};
 use rivven_cluster::quic::{Client, ClientError, LaunchError, NodeBuilder, RaftNodeError};
 use rivven_cluster::raft::{ChangeError, Step};
 use rivven_cluster::testing::{TestCluster, TestClusterError};
@@ -20,6 +20,7 @@ async fn found() -> (TestCluster, Client) {
     for node in 1..=3 {
         launch(&mut cluster, node, (1..=3).filter(|peer| *peer != node), true).await.expect("it starts");
     }
+    cluster.wait_ready().await.expect("all founders are ready");
     put(&operator, 1).await;
     (cluster, operator)
 }
@@ -81,6 +82,8 @@ async fn node_joins_through_one_address_as_a_learner_and_becomes_a_voter() {
     cluster.stop(2).await.expect("it stops");
     cluster.stop(4).await.expect("it stops");
     launch(&mut cluster, 4, [2], true).await.expect("it starts again on its disk");
+    // The leader has had no quorum. If it steps down during a write, the outcome is unknown.
+    cluster.wait_ready().await.expect("three of four are up");
     put(&operator, 2).await;
     harness::until(cluster.node(4), |status| status.raft.as_ref().is_some_and(|raft| raft.leader.is_some()))
         .await;
@@ -115,6 +118,10 @@ async fn operator_adds_promotes_transfers_leadership_and_removes() {
     // The operator chooses another leader.
     let leader = operator.members().await.expect("a majority is up").leader.expect("a leader");
     let next = [1, stays, 4].map(id).into_iter().find(|node| *node != leader);
+    // A node does not campaign until it has applied the change.
+    let has_applied =
+        |status: &Status| status.raft.as_ref().is_some_and(|raft| raft.voters == [1, stays, 4].map(id));
+    harness::until(cluster.node(next.expect("there are three").value()), has_applied).await;
     operator.transfer_leadership(next).await.expect("it is up");
     assert_eq!(operator.members().await.expect("a majority is up").leader, next);
     // The leader itself is removed: it hands over first.

@@ -210,6 +210,11 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
         // A subscriber that has missed events checks the metadata as well.
         let _ = news.recv().await;
     }
+    // The leader of the partition appends records until its own node has applied the smaller ISR.
+    let (index, _) = nodes.client(1).metadata().await.expect("a majority is up");
+    for id in (1..=3).filter(|id| *id != goes) {
+        nodes.client(id).wait_applied(index).await.expect("it catches up");
+    }
     let settings = ProducerSettings { timeout: Duration::from_secs(2), ..settings };
     let strict = Producer::new(partitions.clone(), "strict", settings);
     let failed = strict.send(record("three are not there".to_owned())).await;

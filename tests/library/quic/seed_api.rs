@@ -10,7 +10,7 @@ use rivven_cluster::quic::{PartitionManager, PartitionSettings, RaftConfig, Raft
 use tokio::time::{sleep, timeout};
 
 use crate::ports::free_address;
-use crate::quic::harness::{PATIENCE, shut_down};
+use crate::quic::harness::{PATIENCE, shut_down, until};
 
 fn free_addresses(count: u64) -> BTreeMap<u64, String> {
     (1..=count).map(|id| (id, free_address().to_string())).collect()
@@ -34,7 +34,7 @@ async fn raft_nodes_start_from_their_published_fields() {
     let node3 = node(3, vec![1, 2]).await.unwrap();
     node1.client().put("colour", "blue").await.unwrap();
     assert_eq!(node3.client().get("colour").await.unwrap().as_deref(), Some(&b"blue"[..]));
-    let status = node2.status().await.unwrap();
+    let status = until(&node2, |status| status.raft.is_some()).await;
     assert_eq!(status.raft.unwrap().voters.len(), 3);
     shut_down([node1, node2, node3]).await;
 }

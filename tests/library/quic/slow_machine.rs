@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::quic::harness::builder;
+use crate::quic::harness::{builder, poll};
 
 /// The gates that are open. A call of the state machine blocks at a gate until the test opens it.
 static OPEN: (Mutex<Vec<u8>>, Condvar) = (Mutex::new(Vec::new()), Condvar::new());
@@ -125,7 +125,7 @@ async fn a_graceful_shutdown_leaves_no_write_with_an_unknown_outcome() {
 
 async fn stop_leader_during_writes() {
     let mut nodes = formed().await;
-    let leader = nodes.node(1).status().await.unwrap().raft.unwrap().leader.unwrap().value();
+    let leader = nodes.leader().await.unwrap();
     let mut writers = JoinSet::new();
     for client in (1..=3).cycle().take(30).map(|id| nodes.client(id).clone()) {
         writers.spawn(async move {
@@ -152,6 +152,9 @@ async fn a_cluster_recovers_from_a_poison_command_with_a_corrected_binary() {
     let client = nodes.client(1).clone();
     assert_eq!(client.typed::<Count>().apply(&Command::Add).await, Ok(1));
     let poison = tokio::spawn(async move { client.typed::<Count>().apply(&Command::Divide(0)).await });
+    // If the leader halts before it announces the commit, the second halt needs an election.
+    let is_running = |id: &u64| nodes.node(*id).reachability().has_changed().is_ok();
+    poll(async || (1..=3).filter(is_running).count(), |running| *running <= 1).await;
     let mut halted = 0;
     for node in (1..=3).map(|id| nodes.node(id)) {
         // The last node may never learn that the command is committed.

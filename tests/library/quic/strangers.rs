@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::ports::free_address;
 use crate::quic::harness::{
-    PATIENCE, authority, builder, client_of, external, is_leader, issue, prepare, socket_address, status,
-    until,
+    PATIENCE, authority, builder, client_of, external, is_leader, issue, poll, prepare, socket_address,
+    status, until,
 };
 use crate::quic::stranger::{Stranger, issue_expired};
 use crate::support::node;
@@ -493,10 +493,6 @@ async fn exported_metrics_match_the_documented_table() {
     let in_table: BTreeSet<&str> =
         table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     sleep(Duration::from_millis(1500)).await;
-    let text = cluster.counts.render();
-    let counted: BTreeSet<&str> =
-        text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    assert_eq!(counted.difference(&in_table).collect::<Vec<_>>(), Vec::<&&str>::new(), "not in the table");
     // Events that have not happened have no counter yet, there are no partitions, and this node was not started from files.
     let rare = [
         "joins",
@@ -509,9 +505,17 @@ async fn exported_metrics_match_the_documented_table() {
         "replica",
         "record_index",
     ];
-    let silent: Vec<_> = in_table.difference(&counted).collect();
-    let silent: Vec<_> = silent.iter().filter(|name| !rare.iter().any(|rare| name.contains(rare))).collect();
-    assert!(silent.is_empty(), "never counted: {silent:?}");
+    // The metrics of Raft appear with the first periodic update after the bootstrap, which a busy host delays.
+    let never_counted = async || {
+        let text = cluster.counts.render();
+        let expected = in_table.iter().copied().filter(|name| !rare.iter().any(|rare| name.contains(rare)));
+        expected.filter(|name| !text.contains(&format!("# TYPE {name} "))).collect::<Vec<_>>()
+    };
+    poll(never_counted, Vec::is_empty).await;
+    let text = cluster.counts.render();
+    let counted: BTreeSet<&str> =
+        text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+    assert_eq!(counted.difference(&in_table).collect::<Vec<_>>(), Vec::<&&str>::new(), "not in the table");
 }
 
 #[tokio::test]
