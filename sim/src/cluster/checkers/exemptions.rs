@@ -135,6 +135,8 @@ exemptions! {
         manual("access", "A write that was in flight can end with an unknown outcome."),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
         manual("access", "Each node checks other requests, open watches and waiting consumers against the policy at the end of its own log."),
+    ForgeryDropped "a node that has halted or restores a snapshot drops a forged message without counting it"
+        manual("limits", "A node drops messages that are malformed or contradict what it knows"),
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
     UnevenClocks "timing is not judged after a clock has jumped or drifted" WIDER_RULES,
     LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,

@@ -14,7 +14,7 @@ use rivven_cluster::rng::Stream;
 use super::World;
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::node_id;
 use crate::kit::faults::{Fault, FaultKind};
@@ -34,6 +34,27 @@ struct Victim {
     third: NodeId,
 }
 
+/// Which Raft messages a node passes to its guard. It drops the others without counting them.
+#[derive(Clone, Copy)]
+enum Intake {
+    /// The guard checks every message.
+    Open,
+    /// The node may be restoring a snapshot, and its log must not grow meanwhile.
+    Restoring,
+    /// The node has halted. Its process runs until the reason is durable.
+    Halted,
+}
+
+impl Intake {
+    fn may_drop(self, body: &Body) -> bool {
+        match self {
+            Intake::Open => false,
+            Intake::Restoring => matches!(body, Body::Append { .. }),
+            Intake::Halted => true,
+        }
+    }
+}
+
 impl<A: Application> World<A> {
     /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
     pub(super) fn forge(&mut self, place: usize) {
@@ -49,6 +70,8 @@ impl<A: Application> World<A> {
             self.host(victim).process.as_ref().and_then(Process::node).is_some_and(|node| node.lacks_state());
         if victim != forger && self.host(victim).waiting.is_none() && !is_deaf {
             let before = self.refused_and_stalled(victim);
+            let intake = self.intake(victim);
+            let raft_before = self.raft_state(victim);
             let told = self.lie(forger, victim, &mut choices);
             let after = self.refused_and_stalled(victim);
             if after.0 > before.0 {
@@ -56,14 +79,39 @@ impl<A: Application> World<A> {
                 reachable!(self.marks, ForgeryRefused);
                 self.checkers.count(Rule::Lies);
             } else if let Some(lie) = told.filter(|_| after == before) {
-                self.checkers.broken(
-                    Rule::Lies,
-                    format!("node {victim} accepts a forged message of node {forger}: {lie:?}"),
-                );
+                if intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before {
+                    self.checkers.exempt(Exemption::ForgeryDropped);
+                } else {
+                    self.checkers.broken(
+                        Rule::Lies,
+                        format!("node {victim} accepts a forged message of node {forger}: {lie:?}"),
+                    );
+                }
             }
         }
         *self.choices.stream(Draw::Fault, window.id * 10_000) = choices;
         self.queue.push(self.now + pause * MILLISECOND, Event::Forge { place });
+    }
+
+    fn intake(&mut self, node: u64) -> Intake {
+        let Some(node) = self.host(node).process.as_ref().and_then(Process::node) else {
+            return Intake::Open;
+        };
+        let is_ahead_of_log = node.indexes().is_some_and(|log| node.machine_status().applied > log.commit);
+        if node.status().halted.is_some() {
+            Intake::Halted
+        } else if node.pending_task() == Some(false) || is_ahead_of_log {
+            // The node does not distinguish a restore from the other tasks that apply no entries.
+            Intake::Restoring
+        } else {
+            Intake::Open
+        }
+    }
+
+    /// Returns the term of a node and the end of its log, which a dropped message leaves unchanged.
+    fn raft_state(&mut self, node: u64) -> Option<(Term, LogIndex)> {
+        let process = self.host(node).process.as_ref()?;
+        Some((process.standing()?.term, process.indexes()?.last))
     }
 
     /// Returns how many messages a node has rejected as invalid, and how many it has dropped because its disk does
