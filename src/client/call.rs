@@ -192,6 +192,8 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
+        // Of the rejections, only a revocation continues after the match.
+        let is_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
         let (why, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
                 let rejection = compat::rejection::decode(rejection);
@@ -235,15 +237,7 @@ impl Call {
                 (refused, false)
             }
         };
-        if self.has_stayed {
-            nodes.leave_own(now);
-        } else {
-            nodes.leave(now, address);
-        }
-        // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
-        for address in self.refusals.blameless() {
-            nodes.forgive(address);
-        }
+        self.leave(now, address, is_refused, nodes);
         let is_cut_short = !may_have_happened && now >= self.until;
         // An attempt that the deadline cuts short says less than the one before.
         let why = match self.attempts.reason.take().filter(|_| is_cut_short) {
@@ -254,6 +248,21 @@ impl Call {
             Next::Pause
         } else {
             Next::Done(Err(self.give_up()))
+        }
+    }
+
+    /// Leaves the node of a failed attempt.
+    fn leave(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
+        if self.has_stayed {
+            nodes.leave_own(now);
+        } else if is_refused {
+            nodes.leave_refusing(now, address);
+        } else {
+            nodes.leave(now, address);
+        }
+        // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
+        for address in self.refusals.blameless() {
+            nodes.forgive(address);
         }
     }
 
@@ -396,6 +405,10 @@ mod tests {
         call.answered(NOW, &name(asked), Ok(Reply::Rejected(rejection)), nodes)
     }
 
+    fn revoked() -> Rejection {
+        Rejection::Denied("shop.client is revoked; ask an operator".to_owned())
+    }
+
     fn hint(node: u8) -> Rejection {
         Rejection::NotLeader { leader: None, address: Some(name(node)) }
     }
@@ -420,7 +433,6 @@ mod tests {
 
     #[test]
     fn revocation_at_one_node_does_not_end_a_request_that_another_accepts() {
-        let revoked = || Rejection::Denied("shop.client is revoked; ask an operator".to_owned());
         let (mut call, mut nodes) = (query(), nodes());
         for _ in 0..4 {
             assert_eq!(rejected(&mut call, &mut nodes, 1, revoked()), Next::Pause);
@@ -429,6 +441,26 @@ mod tests {
         assert_eq!(rejected(&mut call, &mut nodes, 3, revoked()), Next::Done(Err(revoked().into())));
         let next: Vec<_> = (0..3).filter_map(|_| nodes.choose(NOW)).collect();
         assert_eq!(next, [1, 2, 3].map(name), "nodes that are right are not avoided");
+    }
+
+    #[test]
+    fn node_that_confirms_the_refusal_of_a_majority_is_not_avoided() {
+        let (mut call, mut nodes) = (query(), nodes());
+        for node in [1, 2, 3] {
+            rejected(&mut call, &mut nodes, node, revoked());
+        }
+        let next: Vec<_> = (0..3).filter_map(|_| nodes.choose(NOW)).collect();
+        assert_eq!(next, [1, 2, 3].map(name));
+    }
+
+    #[test]
+    fn majority_that_refuses_different_requests_is_not_avoided() {
+        let mut nodes = nodes();
+        for (refusing, expected) in [(2, [1, 3]), (3, [1, 2])] {
+            assert_eq!(rejected(&mut query(), &mut nodes, refusing, revoked()), Next::Pause);
+            let next: Vec<_> = (0..2).filter_map(|_| nodes.choose(NOW)).collect();
+            assert_eq!(next, expected.map(name));
+        }
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub struct Nodes {
     next: usize,
     /// Time until which each node that could not be reached is avoided.
     avoided: BTreeMap<PeerName, Instant>,
+    /// Nodes that were last left because they refused the client's certificate. Only those that are still avoided count.
+    refusing: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
 }
@@ -63,6 +65,7 @@ impl Nodes {
             preferred: None,
             next: 0,
             avoided,
+            refusing: BTreeSet::new(),
             out_of_service,
         }
     }
@@ -138,6 +141,19 @@ impl Nodes {
     pub(super) fn leave(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
         self.avoided.insert(address.clone(), now + FAILURE_MEMORY);
+        self.refusing.remove(address);
+    }
+
+    /// Leaves a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
+    ///
+    /// Concurrent requests skip the nodes that have refused one of them, so no single request may see that majority.
+    pub(super) fn leave_refusing(&mut self, now: Instant, address: &PeerName) {
+        self.leave(now, address);
+        self.refusing.insert(address.clone());
+        self.refusing.retain(|address| self.avoided.get(address).is_some_and(|until| *until > now));
+        if self.are_most(|address| self.refusing.contains(address)) {
+            self.avoided.retain(|address, _| !self.refusing.contains(address));
+        }
     }
 
     /// Stops avoiding a node.
