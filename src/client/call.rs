@@ -203,7 +203,7 @@ impl Call {
                     self.refusals.refused(address, rejection.clone().into(), nodes);
                     (reason.clone(), false)
                 } else {
-                    self.refusals.accepted(address, nodes);
+                    self.refusals.rejected(address, &rejection, nodes);
                     return self.rejected(now, rejection, address, nodes);
                 }
             }
@@ -460,6 +460,19 @@ mod tests {
             assert_eq!(rejected(&mut query(), &mut nodes, refusing, revoked()), Next::Pause);
             let next: Vec<_> = (0..2).filter_map(|_| nodes.choose(NOW)).collect();
             assert_eq!(next, expected.map(name));
+        }
+    }
+
+    #[test]
+    fn node_that_is_out_of_service_does_not_dispute_a_revocation() {
+        for rejection in [Rejection::NotFormed, Rejection::Halted] {
+            let (mut call, mut nodes) = (command(), Nodes::new((1..=4).map(name).collect()));
+            call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
+            assert_eq!(rejected(&mut call, &mut nodes, 4, rejection), Next::Pause);
+            for node in [1, 3, 1] {
+                assert_eq!(rejected(&mut call, &mut nodes, node, revoked()), Next::Pause);
+            }
+            assert_eq!(rejected(&mut call, &mut nodes, 3, revoked()), Next::Done(Err(revoked().into())));
         }
     }
 

@@ -9,12 +9,14 @@ use super::nodes::Nodes;
 use super::outcome::ClientError;
 use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
+use crate::node::Rejection;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Verdict {
     Accepts,
     Refuses,
     Unreached,
+    OutOfService,
 }
 
 /// What the nodes have said about the certificate during one request.
@@ -38,8 +40,12 @@ impl Refusals {
     }
 
     /// Records that a node has rejected the request for another reason.
-    pub(super) fn accepted(&mut self, address: &PeerName, nodes: &Nodes) {
-        self.record(address, Verdict::Accepts, nodes);
+    ///
+    /// A node that has no cluster or has halted does not follow the policy, so it cannot dispute a revocation.
+    pub(super) fn rejected(&mut self, address: &PeerName, rejection: &Rejection, nodes: &Nodes) {
+        let is_out_of_service = matches!(rejection, Rejection::NotFormed | Rejection::Halted);
+        let verdict = if is_out_of_service { Verdict::OutOfService } else { Verdict::Accepts };
+        self.record(address, verdict, nodes);
     }
 
     fn record(&mut self, address: &PeerName, verdict: Verdict, nodes: &Nodes) {
