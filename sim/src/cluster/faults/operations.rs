@@ -15,7 +15,7 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 /// First ID of these faults, above the IDs of all others.
 const FIRST_ID: u64 = 1001;
 /// Time by which newcomers have joined, in milliseconds.
-const ALL_ARE_THERE: u64 = 14_000;
+pub(super) const ALL_ARE_THERE: u64 = 14_000;
 /// Time without faults in which all newcomers become voters, in milliseconds.
 const ALL_VOTE_WITHIN: u64 = 7000;
 /// Time after its start in which the founder finds its cluster, or founds another one, in milliseconds.

@@ -8,7 +8,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
-use super::operations::Plan;
+use super::operations::{ALL_ARE_THERE, Plan};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, RecordLimits};
 use crate::cluster::scenario::kind::VARIANTS;
@@ -18,6 +18,8 @@ use crate::kit::runtime::choice::below;
 
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MAX: u64 = 90_000;
+/// Time within which the wrong results of a member must be reported, in milliseconds.
+const DIVERGENCE: u64 = 4500;
 /// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
 /// than a join.
 const SILENCES: [u64; 2] = [2000, 6000];
@@ -165,7 +167,12 @@ impl Plan<'_> {
         shape.upgrade_at = 0;
         shape.retained_entries = 100;
         shape.retained_bytes = 0;
-        let (begins, ends) = (shape.faults_until - 4500, shape.faults_until - 1);
+        let begins = shape.faults_until - DIVERGENCE;
+        // A newcomer has no answers to compare until it has joined.
+        if node > shape.founders() {
+            shape.extend_faults(ALL_ARE_THERE.saturating_sub(begins));
+        }
+        let ends = shape.faults_until - 1;
         self.need_calm(0, ends);
         self.add(begins, ends, Fault::Divergence { node });
     }
