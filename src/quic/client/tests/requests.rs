@@ -177,6 +177,20 @@ async fn stale_topic_command_succeeds_only_if_its_change_is_in_effect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn outdated_copy_does_not_turn_a_refusal_into_success() {
+    let cluster = Cluster::at_level(6);
+    let manager = cluster.manager().await;
+    let at = Position { index: LogIndex::new(1_000_000), ..Position::default() };
+    let stale = Refusal::TopicVersionStale { current: 9 };
+    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(stale.clone())) }]);
+    let changes = TopicChanges { min_in_sync: Some(2), ..TopicChanges::default() };
+    assert_eq!(manager.configure_topic("t", changes).await, Err(stale.into()));
+    let exists = Refusal::TopicExists(manager.with_metadata(|metadata| metadata.topic_named("t").unwrap().0));
+    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(exists.clone())) }]);
+    assert_eq!(manager.create_topic(NewTopic::new("t", 1)).await, Err(exists.into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn assignment_to_an_inactive_node_is_planned_at_most_five_times() {
     let refusal = Refusal::NodeIsNotActive(id(2));
     for (refusals, expected) in [(4, Ok(())), (5, Err(PartitionError::Refused(refusal.clone())))] {
