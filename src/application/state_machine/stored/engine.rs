@@ -124,6 +124,9 @@ pub(super) struct Engine {
     pub(super) receivers: BTreeMap<NodeId, Receiver>,
     /// The receiver for which the journal is longer than its limit.
     pub(super) trim_waits_for: Option<NodeId>,
+    /// Whether the last trim deleted as many records as one commit may.
+    #[cfg_attr(not(feature = "knobs"), allow(dead_code, reason = "only the simulator reads it"))]
+    pub(super) is_trimming: bool,
     /// Time of the last tick. There is about one a second.
     pub(super) ticked_at: Instant,
     /// Ticks before the next copy may begin.
@@ -184,6 +187,7 @@ impl Engine {
             readers: Readers::default(),
             receivers: BTreeMap::new(),
             trim_waits_for: None,
+            is_trimming: false,
             ticked_at: Instant::ORIGIN,
             rests_for: 0,
             lowest_version: *database.rules().versions().start(),
@@ -503,6 +507,7 @@ impl Engine {
             self.stamp.journal_bytes = self.stamp.journal_bytes.saturating_sub(length_of(&oldest));
             changes.push((number, None));
         }
+        self.is_trimming = changes.len() == TRIMMED_MAX;
         Ok(changes)
     }
 

@@ -47,12 +47,16 @@ impl Stored {
     }
 
     /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
+    /// Returns `None` while the node is deleting them at its maximum rate.
     #[doc(hidden)]
     #[must_use]
     pub fn excess_journal_bytes(&self) -> Option<u64> {
         let mut engine = self.handle.lock();
         if engine.stamp.journal_bytes <= engine.journal_bytes {
             return Some(0);
+        }
+        if engine.is_trimming {
+            return None;
         }
         let (view, mut from, mut bytes) = (engine.committed().ok()?, 1, 0);
         let head = unseal::<Stamp>(&view.journal(STAMP).ok()??.1)?.head.calls;

@@ -225,6 +225,21 @@ fn with_records() -> (Stored, Bytes) {
 }
 
 #[test]
+#[cfg(feature = "knobs")]
+fn long_journal_is_trimmed_in_several_rounds() {
+    let mut stored = after(1..=1, &[b"first"]).journal_bytes(0);
+    for index in 3..=300 {
+        drop(stored.apply(LogIndex::new(index), b"later"));
+        stored.handle.sync().unwrap();
+    }
+    let checkpoint = LogIndex::new(300);
+    for excess in [None, Some(0)] {
+        stored.handle.maintain(Maintenance { checkpoint, ..Maintenance::default() }).unwrap();
+        assert_eq!(stored.excess_journal_bytes(), excess);
+    }
+}
+
+#[test]
 fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     let (stored, snapshot) = with_records();
     let (mut stored, checkpoint) = (stored.journal_bytes(0), LogIndex::new(100));
