@@ -37,12 +37,34 @@ pub struct Produce {
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
         let proposal = leader.proposal.as_ref().map(|(_, again)| *again);
-        let patience = self.settings.lag_max;
         let lagging = self.others_in_sync().filter(|_| proposal.is_none());
-        let lags =
-            lagging.filter_map(|node| Some(leader.lags_since(node, self.log.offsets())? + patience)).min();
+        let lags = lagging.filter_map(|node| self.lag_deadline(leader, node)).min();
         let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
         [proposal, lags, gives_up].into_iter().flatten().min()
+    }
+
+    /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
+    fn lag_deadline(&self, leader: &Leader, node: NodeId) -> Option<Instant> {
+        let absence = self.absences.get(&node).filter(|_| !leader.followers.contains_key(&node));
+        let patience = self.settings.lag_max.saturating_sub(absence.copied().unwrap_or_default());
+        // The follower may have been well under other leaders, so it always gets a chance to fetch.
+        Some(leader.lags_since(node, self.log.offsets())? + patience.max(self.settings.lag_max / 4))
+    }
+
+    /// Records who has not fetched, if the new view ends this leader's epoch.
+    ///
+    /// Otherwise frequent elections would keep such a follower in the ISR, and nothing would commit.
+    pub(super) fn update_absences(&mut self, now: Instant) {
+        let record = &self.view.partition;
+        if let Role::Leader(leader) = &self.role
+            && leader.epoch != record.leader_epoch
+        {
+            for node in record.in_sync.iter().filter(|node| **node != self.own) {
+                *self.absences.entry(*node).or_default() += now.saturating_since(leader.since);
+            }
+            self.absences.retain(|node, _| !leader.followers.contains_key(node));
+        }
+        self.absences.retain(|node, _| record.in_sync.contains(node));
     }
 
     pub(super) fn assert_leader_invariants(&self, leader: &Leader) {
@@ -355,10 +377,8 @@ impl Replica {
 
     fn propose_isr_shrink(&mut self, now: Instant) {
         let leader = self.role.leader();
-        let is_long = |since: Instant| since + self.settings.lag_max <= now;
-        let lags = |node: NodeId| {
-            node != self.own && leader.lags_since(node, self.log.offsets()).is_some_and(is_long)
-        };
+        let lags =
+            |node: NodeId| node != self.own && self.lag_deadline(leader, node).is_some_and(|due| due <= now);
         let in_sync = &self.view.partition.in_sync;
         let left: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
         if left.len() < in_sync.len() {

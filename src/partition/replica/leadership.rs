@@ -19,7 +19,7 @@ pub(super) struct Leader {
     inherited_start: Offset,
     /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
     pub(super) committed_start: Option<Offset>,
-    since: Instant,
+    pub(super) since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: BTreeMap<NodeId, Progress>,
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be

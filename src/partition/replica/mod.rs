@@ -238,6 +238,8 @@ pub struct Replica {
     settings: Settings,
     view: View,
     role: Role,
+    /// Members of the ISR that never fetched in the last epochs that this replica led, with the length of those epochs.
+    absences: BTreeMap<NodeId, Duration>,
     log: Extent,
     epochs: Epochs,
     high_watermark: Offset,
@@ -250,7 +252,7 @@ pub struct Replica {
 /// Replicas with equal hashes and equal settings behave alike on the same input. Settings and counters are not hashed.
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.own, self.session, self.id, &self.view, &self.role).hash(state);
+        (self.own, self.session, self.id, &self.view, &self.role, &self.absences).hash(state);
         (self.log, &self.epochs, self.high_watermark, &self.effects, self.is_removed).hash(state);
     }
 }
@@ -319,6 +321,7 @@ impl Replica {
             settings,
             view,
             role: Role::Idle,
+            absences: BTreeMap::new(),
             log,
             epochs,
             high_watermark,
@@ -340,6 +343,7 @@ impl Replica {
         }
         let is_record_new = view.partition.epoch > self.view.partition.epoch;
         self.view = view;
+        self.update_absences(now);
         self.take_role(now, is_record_new);
     }
 

@@ -280,6 +280,29 @@ fn lagging_follower_leaves_isr_only_after_chance_to_fetch() {
 }
 
 #[test]
+fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
+    for (led_for, patience) in [(6_000, 4_000), (9_900, 2_500)] {
+        let mut world = World::new();
+        let mut replica = world.replica(1, &[]);
+        replica.serve(at(0), id(2), world.fetch(2, 1, 0, None));
+        for (now, leader) in [(led_for, 2), (20_000, 1)] {
+            world.elect(leader);
+            replica.observe(at(now), world.view());
+        }
+        assert_eq!(replica.deadline(), Some(at(20_000 + patience)));
+
+        let mut recovered = replica.clone();
+        produce(&mut recovered, 1, Acks::Leader);
+        recovered.serve(at(20_001), id(3), world.fetch(3, 3, 0, None));
+        recovered.handle_timeout(at(29_999));
+        assert_eq!(proposals(&mut recovered), [], "a follower that fetches has the whole time");
+
+        replica.handle_timeout(at(20_000 + patience));
+        assert_eq!(proposals(&mut replica).iter().map(members).collect::<Vec<_>>(), [[1, 2]]);
+    }
+}
+
+#[test]
 fn follower_caught_up_to_previous_fetch_is_not_lagging() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
