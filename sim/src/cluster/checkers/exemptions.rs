@@ -128,6 +128,8 @@ exemptions! {
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
         manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
+    SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
+        manual("state_on_disk", "For rows, that is an estimate: the receiver reads them once more, and assumes that additional rows take twice their size."),
     QuorumFetches "calls fail while a large state that the quorum awaits crosses a slow link"
         manual("troubleshooting", "Nothing commits until a voter has fetched its state."),
     UnboundedStorage "memory has no bound" WIDER_RULES,

@@ -131,6 +131,12 @@ impl Device {
         written.saturating_sub(lock(&self.reuse).remapped_bytes)
     }
 
+    /// Returns the space that the device takes, without the pages that its engine can reuse.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        let allocated = self.allocated_bytes();
+        to_u64(allocated.saturating_sub(lock(&self.reuse).spare_bytes))
+    }
+
     /// Lets later writes reuse the space beyond the `used_bytes` of the engine, and returns its size.
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.

@@ -25,6 +25,10 @@ impl DatabaseDisk {
         self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
         let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
+        // The application has just set the original capacity.
+        if let Some(capacity) = self.enlarged_to {
+            self.device.set_capacity(capacity);
+        }
         self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
         self.settle();
         if machine.is_err() && (is_new || (self.may_be_corrupt && !self.may_fail)) {

@@ -61,6 +61,8 @@ pub(super) struct DatabaseDisk {
     pub(super) may_be_foreign: bool,
     /// Whether the node has had a state in this database, and a directory in which to receive the next one.
     pub(super) keeps_state: bool,
+    /// Capacity in bytes, if an operator has added space.
+    pub(super) enlarged_to: Option<u64>,
 }
 
 /// The durable contents of the disk of a database.

@@ -26,7 +26,7 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::storage::block_device::Device;
 
 /// Reserve on the disk of a database, in bytes.
-const RESERVE_BYTES: u64 = 1024 * 1024;
+pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// The built-in application. Each client uses one private key, some shared keys, and the accounts of the ledger.
 #[derive(Clone, Debug)]

@@ -1,17 +1,20 @@
 //! The faults of a state on disk in the pure world.
 
 use rivven_cluster::driver::backup::{BackupError, verify_database};
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Durable, Problem};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
 use super::process::Process;
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::app::{Application, Call, Ticket};
+use crate::cluster::workload::default_app::RESERVE_BYTES;
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -66,25 +69,65 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Records the progress of a large state on a slow link, if the quorum awaits it.
+    /// If the quorum awaits a large state, adds the space that it needs and records its progress on a slow link.
     pub(super) fn watch_awaited_state(&mut self) {
-        let shape = &self.scenario.shape;
-        if shape.link_kbits == 0 || shape.on_disk.is_none_or(|limits| !limits.fills) {
-            return;
-        }
-        let mut is_awaited = false;
+        let Some(limits) = self.scenario.shape.on_disk.filter(|limits| limits.fills) else { return };
+        let mut leader = None;
+        let mut without_room = Vec::new();
         let mut fetched = 0;
-        for node in self.hosts.iter().filter_map(|host| host.process.as_ref()?.node()) {
+        for (place, host) in self.hosts.iter().enumerate() {
+            let Some(node) = host.process.as_ref().and_then(|process| process.node()) else { continue };
             let health = node.health();
-            is_awaited |= health.problems.iter().any(|it| matches!(it, Problem::QuorumAwaitsState { .. }));
-            // The retries of a node without room are no progress.
-            if !health.problems.iter().any(|it| matches!(it, Problem::NoRoomForState { .. })) {
+            if health.problems.iter().any(|it| matches!(it, Problem::QuorumAwaitsState { .. })) {
+                leader = Some(place);
+            }
+            // Retries are progress only after space was added. The problem stays reported for a part of that retry.
+            let lacks_room = health.problems.iter().any(|it| matches!(it, Problem::NoRoomForState { .. }));
+            if lacks_room && host.disk.database.enlarged_to.is_none() {
+                without_room.push(place);
+            } else {
                 fetched += health.state_bytes_fetched.unwrap_or(0);
             }
         }
-        if is_awaited {
-            self.checkers.quorum_awaits_state(shape, fetched, self.now / MILLISECOND);
+        let Some(leader) = leader else { return };
+        // No deletion can commit, so only an operator can make room.
+        for place in without_room {
+            if !limits.copies_file
+                && let Some(new_rows) = self.row_bytes(leader)
+                && self.estimated_capacity(place, new_rows).is_some_and(|needed| needed > limits.capacity)
+            {
+                let database = &mut self.hosts[place].disk.database;
+                database.enlarged_to = Some(2 * limits.capacity);
+                database.device.set_capacity(2 * limits.capacity);
+                self.checkers.exempt(Exemption::SpaceAdded);
+            }
         }
+        if self.scenario.shape.link_kbits > 0 {
+            self.checkers.quorum_awaits_state(&self.scenario.shape, fetched, self.now / MILLISECOND);
+        }
+    }
+
+    /// Returns the capacity that a host needs to replace its rows with `new_rows` bytes, by the manual's estimate.
+    ///
+    /// It ignores the node's own figures, so that added space does not hide an error in them.
+    fn estimated_capacity(&self, place: usize, new_rows: u64) -> Option<u64> {
+        let old_rows = self.row_bytes(place)?;
+        let device = &self.hosts[place].disk.database.device;
+        let overhead = device.used_bytes().saturating_sub(old_rows);
+        let ballast =
+            device.attach().files().open("state.reserve").and_then(|file| file.length()).unwrap_or(0);
+        let additional = new_rows.saturating_sub(old_rows);
+        Some(new_rows + additional + overhead + ballast + RESERVE_BYTES / 4)
+    }
+
+    /// Measures the rows of a host's database. Returns `None` if they are incomplete, or a read would meet a fault.
+    fn row_bytes(&self, place: usize) -> Option<u64> {
+        let host = &self.hosts[place];
+        if host.disk.database.device.disk_faults().is_unreadable {
+            return None;
+        }
+        let (_, _, rows) = host.process.as_ref()?.node()?.state_machine().stored()?.contents()?;
+        Some(rows.iter().map(|(key, value)| to_u64(key.len() + value.len())).sum())
     }
 
     /// Returns the database of a cluster with the same application and other commands.
