@@ -39,12 +39,17 @@ pub(super) async fn fill_disks(actor: Actor) {
             break;
         }
     }
+    let mut is_decided = false;
     for _ in 0..DELETIONS_MAX {
-        discard(&actor, &client).await;
+        is_decided |= discard(&actor, &client).await;
         actor.pause(1000, 1200).await;
         if !is_full(&actor, &client).await {
             return;
         }
+    }
+    // Nothing commits while the quorum awaits a state. The liveness rule judges such an outage.
+    if !is_decided {
+        return;
     }
     let what = "the disks of the databases stay full although their data is deleted";
     actor.report(WorkloadEvent::Violated(Rule::Resources, what.to_owned()));
@@ -71,8 +76,21 @@ async fn is_full(actor: &Actor, client: &Client) -> bool {
     actor.call(write).await == Ok(true)
 }
 
-async fn discard(actor: &Actor, client: &Client) {
-    while actor.call(client.propose(own_command(DISCARD))).await.is_err() && !actor.is_over() {
+/// Deletes the data, with retries until the work is over. Returns whether an attempt committed or was refused for lack of room.
+async fn discard(actor: &Actor, client: &Client) -> bool {
+    let mut is_refused = false;
+    loop {
+        let deletion = async {
+            let result = client.propose(own_command(DISCARD)).await;
+            is_refused |= matches!(result, Err(ClientError::Rejected(Rejection::DiskFull)));
+            result
+        };
+        if actor.call(deletion).await.is_ok() {
+            return true;
+        }
+        if actor.is_over() {
+            return is_refused;
+        }
         actor.pause(100, 300).await;
     }
 }
