@@ -239,6 +239,7 @@ pub struct Replica {
     view: View,
     role: Role,
     /// Members of the ISR that never fetched in the last epochs that this replica led, with the length of those epochs.
+    #[serde(default)]
     absences: BTreeMap<NodeId, Duration>,
     log: Extent,
     epochs: Epochs,

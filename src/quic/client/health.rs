@@ -60,7 +60,7 @@ pub enum StopObstacle {
     /// The cluster has no leader, so nothing is known for certain.
     #[error("the cluster has no leader")]
     NoLeader,
-    /// A joint membership change is in progress, or the voters have changed during the call.
+    /// A joint membership change is in progress, or the voters may have changed during the call.
     #[error("a membership change is in progress")]
     MembershipChanges,
     /// The other voters that are ready, and connected to one of them, are no quorum.
@@ -130,8 +130,7 @@ impl Client {
         }
         let mut answers = asked.join_all().await;
         answers.sort_by_key(|(member, _)| member.node);
-        // After a timeout, the list is that of a follower. It lacks the progress, and may be far behind.
-        let has_leader = listed.members.iter().any(|member| member.matched.is_some());
+        let has_leader = is_from_leader(&listed);
         // This read comes last, so that no answer is newer than the ISRs.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = listed.leader.filter(|_| metadata.is_some());
@@ -152,7 +151,7 @@ impl Client {
         }
         // A leader lists a committed change only once it has applied it. The read of the metadata has waited for that.
         let allows_stop = members.iter().any(|member| member.stop_obstacle.is_none());
-        if allows_stop && !is_list_current && voters_of(&self.members().await?) != voters_of(&listed) {
+        if allows_stop && !is_list_current && !confirms_voters(&self.members().await?, &listed) {
             for member in &mut members {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
@@ -219,6 +218,15 @@ impl Client {
         found.problems = health.problems;
         Ok(View { pending_joins: health.pending_joins, reached, voters })
     }
+}
+
+/// After a timeout, the list is that of a follower. It lacks the progress, and may be far behind.
+fn is_from_leader(members: &Members) -> bool {
+    members.members.iter().any(|member| member.matched.is_some())
+}
+
+fn confirms_voters(later: &Members, earlier: &Members) -> bool {
+    is_from_leader(later) && !later.is_joint && voters_of(later) == voters_of(earlier)
 }
 
 fn voters_of(members: &Members) -> Vec<NodeId> {

@@ -47,7 +47,7 @@ impl Stored {
     }
 
     /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
-    /// Returns `None` while the node is deleting them at its maximum rate.
+    /// Returns `None` if the last commit has deleted as many records as it may.
     #[doc(hidden)]
     #[must_use]
     pub fn excess_journal_bytes(&self) -> Option<u64> {

@@ -118,13 +118,6 @@ impl TopicChanges {
     }
 }
 
-/// The cluster's answer to a command.
-struct Executed {
-    answer: Result<Outcome, Refusal>,
-    /// Whether the local copy has reached the command. If not, it may show settings that no longer apply.
-    is_in_copy: bool,
-}
-
 /// Selects a partition of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RouteBy<'a> {
@@ -293,13 +286,10 @@ impl PartitionManager {
         };
         let created = match self.order_planned(plan).await {
             // The topic may exist already, even if there are too few active nodes for a new one.
-            Err(error @ PartitionError::Assign(_)) => {
+            Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
                 return self.compare(&spec, partitions).unwrap_or(Err(error));
             }
-            Ok(Executed { answer: Err(refusal @ Refusal::TopicExists(_)), is_in_copy: true }) => {
-                return self.compare(&spec, partitions).unwrap_or(Err(PartitionError::Refused(refusal)));
-            }
-            done => done?.answer?,
+            done => done?,
         };
         match created {
             Outcome::Created(id) => Ok(id),
@@ -330,7 +320,7 @@ impl PartitionManager {
             let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
             Ok(Command::AddPartitions { topic, from, assignments })
         };
-        match self.order_planned(plan).await?.answer.map_err(PartitionError::from) {
+        match self.order_planned(plan).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
                 if current == from.saturating_add(count) =>
@@ -355,14 +345,12 @@ impl PartitionManager {
         let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
-        let Executed { answer, is_in_copy } = self.execute(&self.client, command).await?;
-        match answer.map_err(PartitionError::from) {
+        match self.order(command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
-                if is_in_copy
-                    && self.with_metadata(|metadata| {
-                        metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))
-                    }) =>
+                if self.with_metadata(|metadata| {
+                    metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))
+                }) =>
             {
                 Ok(())
             }
@@ -660,32 +648,37 @@ impl PartitionManager {
     }
 
     async fn order_through(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
-        Ok(self.execute(client, command).await?.answer?)
-    }
-
-    async fn execute(&self, client: &Client, command: Command) -> Result<Executed, PartitionError> {
         let deadline = Instant::now() + self.client.patience();
         let ordered = client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
         let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
         // After a timeout the copy is only behind. The command itself has been executed.
         let _ = timeout_at(deadline, self.client.unless_closed(seen)).await;
-        Ok(Executed { is_in_copy: self.at.get() >= ordered.at.index, answer: ordered.answer })
+        match ordered.answer {
+            // An earlier attempt of this very command can cause these refusals, which only a current copy shows.
+            Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
+                if self.at.get() < ordered.at.index =>
+            {
+                let reason = format!("the metadata has not arrived in time; the last answer was: {refusal}");
+                Err(ClientError::Unknown(reason).into())
+            }
+            answer => Ok(answer?),
+        }
     }
 
     /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone.
     async fn order_planned(
         &self,
         plan: impl Fn(&Metadata) -> Result<Command, PartitionError>,
-    ) -> Result<Executed, PartitionError> {
+    ) -> Result<Outcome, PartitionError> {
         let mut attempt = 0;
         loop {
             attempt += 1;
             let command = self.with_metadata(&plan)?;
-            let executed = self.execute(&self.client, command).await?;
-            match executed.answer {
-                Err(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)) if attempt < ATTEMPTS => {}
-                Ok(_) | Err(_) => return Ok(executed),
+            match self.order(command).await {
+                Err(PartitionError::Refused(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)))
+                    if attempt < ATTEMPTS => {}
+                done => return done,
             }
         }
     }

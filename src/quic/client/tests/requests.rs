@@ -77,10 +77,14 @@ async fn learner_cannot_be_stopped_if_the_leader_applies_its_promotion_during_th
             removed,
         }))
     };
-    for (later, can_stop) in [(Part::Learner, true), (Part::Voter, false)] {
+    let Reply::Members(mut joint) = list(Part::Learner) else { unreachable!() };
+    joint.is_joint = true;
+    for (later, can_stop) in
+        [(list(Part::Learner), true), (list(Part::Voter), false), (Reply::Members(joint), false)]
+    {
         // Without a report of the leader's health, the client takes its readiness from the status.
         let empty = || Reply::Answer { applied: LogIndex::default(), answer: Bytes::new() };
-        let replies = [list(Part::Learner), status_of_lagging_leader(), empty(), empty(), list(later)];
+        let replies = [list(Part::Learner), status_of_lagging_leader(), empty(), empty(), later];
         let client = Cluster::default().replies(replies).client();
         let health = client.cluster_health().await.unwrap();
         assert_eq!(health.members[1].stop_obstacle.is_none(), can_stop);
@@ -182,12 +186,14 @@ async fn outdated_copy_does_not_turn_a_refusal_into_success() {
     let manager = cluster.manager().await;
     let at = Position { index: LogIndex::new(1_000_000), ..Position::default() };
     let stale = Refusal::TopicVersionStale { current: 9 };
-    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(stale.clone())) }]);
+    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(stale)) }]);
     let changes = TopicChanges { min_in_sync: Some(2), ..TopicChanges::default() };
-    assert_eq!(manager.configure_topic("t", changes).await, Err(stale.into()));
+    let configured = manager.configure_topic("t", changes).await;
+    assert!(matches!(configured, Err(PartitionError::Client(ClientError::Unknown(_)))), "{configured:?}");
     let exists = Refusal::TopicExists(manager.with_metadata(|metadata| metadata.topic_named("t").unwrap().0));
-    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(exists.clone())) }]);
-    assert_eq!(manager.create_topic(NewTopic::new("t", 1)).await, Err(exists.into()));
+    cluster.replies([Reply::Ordered { at, answer: Box::new(Err(exists)) }]);
+    let created = manager.create_topic(NewTopic::new("t", 1)).await;
+    assert!(matches!(created, Err(PartitionError::Client(ClientError::Unknown(_)))), "{created:?}");
 }
 
 #[tokio::test(start_paused = true)]
