@@ -108,10 +108,11 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns the term of a node and the end of its log, which a dropped message leaves unchanged.
-    fn raft_state(&mut self, node: u64) -> Option<(Term, LogIndex)> {
+    /// Returns the term of a node, its commit index and the end of its log, which a dropped message leaves unchanged.
+    fn raft_state(&mut self, node: u64) -> Option<(Term, LogIndex, LogIndex)> {
         let process = self.host(node).process.as_ref()?;
-        Some((process.standing()?.term, process.indexes()?.last))
+        let log = process.indexes()?;
+        Some((process.standing()?.term, log.commit, log.last))
     }
 
     /// Returns how many messages a node has rejected as invalid, and how many it has dropped because its disk does
