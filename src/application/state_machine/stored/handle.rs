@@ -254,11 +254,17 @@ impl Engine {
         }
         self.space.reusable = 0;
         if self.space.is_tight() {
-            self.commit(true)?;
-            self.views.clear();
-            self.space.reusable = self.database()?.reusable_bytes()?;
-            self.space.measure();
+            self.measure_reusable()?;
         }
+        Ok(())
+    }
+
+    /// Syncs the database, and measures the unused space in its files.
+    pub(super) fn measure_reusable(&mut self) -> DatabaseResult<()> {
+        self.commit(true)?;
+        self.views.clear();
+        self.space.reusable = self.database()?.reusable_bytes()?;
+        self.space.measure();
         Ok(())
     }
 

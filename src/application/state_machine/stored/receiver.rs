@@ -134,7 +134,7 @@ impl Engine {
         }
         if let Some(survey) = self.fetch.survey.take_if(|it| it.of == piece.of && it.after == piece.after) {
             let old_rows = self.measure_old_rows(survey.old_rows, length);
-            return Ok(self.survey(survey.bytes + length, old_rows, piece));
+            return self.survey(survey.bytes + length, old_rows, piece);
         }
         let Some(spool) = &mut self.fetch.spool else {
             // The first piece releases the space of the old rows.
@@ -149,7 +149,7 @@ impl Engine {
         if !self.space.can_spare(bytes) {
             self.discard_spool()?;
             let old_rows = self.measure_old_rows(OldRows::default(), length);
-            return Ok(self.survey(bytes, old_rows, piece));
+            return self.survey(bytes, old_rows, piece);
         }
         if bytes >= self.fetch.stopped_at || piece.is_last {
             self.fetch.missing_bytes = None;
@@ -186,10 +186,15 @@ impl Engine {
     }
 
     /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
-    fn survey(&mut self, bytes: u64, old_rows: OldRows, piece: &RowsPiece) -> bool {
+    fn survey(&mut self, bytes: u64, old_rows: OldRows, piece: &RowsPiece) -> DatabaseResult<bool> {
         let size = self.stamp.size.max(old_rows.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
         let needed = bytes + bytes.saturating_sub(size);
+        // `tidy` measures the unused pages only on a tight disk, but a large copy can need them on any.
+        let needs_pages = self.space.shortfall(needed, size + self.stamp.journal_bytes).is_some();
+        if needs_pages && self.space.reusable == 0 {
+            self.measure_reusable()?;
+        }
         let earlier = self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at && !piece.is_last);
         let fits = self.has_room(needed, size + self.stamp.journal_bytes + self.space.reusable);
         if fits {
@@ -200,7 +205,7 @@ impl Engine {
         self.fetch.in_place = (fits && piece.is_last).then_some(piece.of);
         self.fetch.survey =
             (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes, old_rows });
-        fits
+        Ok(fits)
     }
 
     /// Writes rows into the database, if they begin a copy or continue the present one.
