@@ -90,13 +90,30 @@ impl Checkers {
 
     /// Records the progress of a large state that the quorum awaits. `now` is in milliseconds.
     ///
-    /// Progress restarts the recovery time, unless that has already expired.
+    /// Progress restarts the recovery time, unless that has already expired or the transfer has taken too long.
     pub(crate) fn quorum_awaits_state(&mut self, shape: &Shape, bytes: u64, now: u64) {
         let deadline = shape.faults_until.max(self.awaited_until) + shape.service_bound();
-        if bytes > self.awaited_bytes && now < deadline {
+        // The rows cross the link up to three times: until the refusal, for the estimate, and into the database.
+        let bits_max = 3 * 8 * shape.on_disk.map_or(0, |limits| limits.capacity);
+        let latest = shape.faults_until + shape.service_bound() + bits_max / shape.link_kbits.max(1);
+        if bytes > self.awaited_bytes && now < deadline.min(latest) {
             self.awaited_until = now;
         }
         self.awaited_bytes = bytes;
+    }
+
+    /// Returns for how many milliseconds after the faults the quorum has awaited a large state.
+    pub(crate) fn awaited_for(&self, shape: &Shape) -> u64 {
+        self.awaited_until.saturating_sub(shape.faults_until)
+    }
+
+    /// Returns a shape in which the recovery begins once the quorum has the state that it awaited.
+    pub(super) fn with_awaited_state(&self, shape: &Shape) -> Shape {
+        Shape {
+            faults_until: shape.faults_until.max(self.awaited_until),
+            quorum_until: shape.quorum_until.max(self.awaited_until),
+            ..shape.clone()
+        }
     }
 
     /// Checks the calls of the application's clients, in any run.
@@ -104,11 +121,7 @@ impl Checkers {
         if self.awaited_until > shape.faults_until {
             self.exempt(Exemption::QuorumFetches);
         }
-        let shape = &Shape {
-            faults_until: shape.faults_until.max(self.awaited_until),
-            quorum_until: shape.quorum_until.max(self.awaited_until),
-            ..shape.clone()
-        };
+        let shape = &self.with_awaited_state(shape);
         self.count_all(Rule::Liveness, to_u64(judged(shape, history).count()));
         self.note(Liveness::judge(shape, history));
         for _ in judged(shape, history).filter(|operation| lacks_session(operation)) {

@@ -1334,7 +1334,7 @@ impl Checkers {
         self.judge_claims();
         self.count_at_end();
         self.note(self.records.judge_unwritten());
-        let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));
+        let verdicts = self.coordination.as_ref().map(|it| it.judge(&self.with_awaited_state(shape)));
         for verdict in verdicts.into_iter().flatten() {
             self.note(verdict);
         }

@@ -137,14 +137,15 @@ impl Phases {
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }
+        let ends = shape.ends + checkers.awaited_for(shape);
         // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It gets more time as long as it advances.
-        let latest = shape.ends + STANDSTILL.max(shape.ends / 2);
+        let latest = ends + STANDSTILL.max(shape.ends / 2);
         let is_delayed = rule == Rule::Conservation && now < self.delays_until + INTERVAL;
         // `health` reads the metadata, which a job may have to encode, and names no leader if that read times out.
         let awaits_poll =
             rule == Rule::Health && checkers.health_lacks_leader() && now < self.delays_until + NEXT_POLL;
         let is_delayed = is_delayed || awaits_poll;
-        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;
+        let is_late = now >= ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;
         if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }
