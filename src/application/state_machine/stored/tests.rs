@@ -22,6 +22,8 @@ struct Table {
     versions: RangeInclusive<u16>,
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     journal: BTreeMap<u64, Vec<u8>>,
+    /// Bytes in pages that it can use again.
+    unused: u64,
 }
 
 impl Database for Table {
@@ -51,6 +53,10 @@ impl Database for Table {
             self.journal.extend(record.map(|record| (number, record)));
         }
         Ok(())
+    }
+
+    fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
+        Ok(self.unused)
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
@@ -135,7 +141,7 @@ impl Directory for Disk {
 /// Returns a state machine that has applied these commands under version 1.
 fn after(versions: RangeInclusive<u16>, commands: &[&[u8]]) -> Stored {
     let mut stored =
-        Stored::open(Table { versions, rows: BTreeMap::new(), journal: BTreeMap::new() }).unwrap();
+        Stored::open(Table { versions, rows: BTreeMap::new(), journal: BTreeMap::new(), unused: 0 }).unwrap();
     for (index, command) in (2..).zip(commands) {
         drop(stored.apply(LogIndex::new(index), command));
     }
@@ -207,7 +213,7 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
 
 #[test]
 fn wrapper_that_hides_it_cannot_restore_a_snapshot() {
-    let table = Table { versions: 1..=1, rows: BTreeMap::new(), journal: BTreeMap::new() };
+    let table = Table { versions: 1..=1, rows: BTreeMap::new(), journal: BTreeMap::new(), unused: 0 };
     let restored = Stored::open(table).unwrap().restore(&after(1..=1, &[]).snapshot());
     assert_eq!(restored, Err(RestoreError(NOT_FORWARDED.to_owned())));
 }
@@ -544,4 +550,18 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     }
     assert!(receive(&mut engine, &piece(Some("b"), "c", true)));
     assert_eq!(engine.fetch.in_place, Some(LATER));
+}
+
+#[test]
+fn unused_pages_count_as_room_for_a_copy() {
+    for (unused, in_place) in [(0, None), (3000, Some(LATER))] {
+        let stored = behind().reserve_bytes(4);
+        let mut engine = stored.handle.lock();
+        let table = Table { versions: 1..=1, rows: BTreeMap::new(), journal: BTreeMap::new(), unused };
+        engine.database = Some(Box::new(table));
+        engine.space.directory = Some(Disk::with_free(0));
+        let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
+        receive(&mut engine, &Piece::Rows(RowsPiece { rows, ..one_row(None, true) }));
+        assert_eq!(engine.fetch.in_place, in_place);
+    }
 }
