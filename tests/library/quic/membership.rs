@@ -13,6 +13,9 @@ use rivven_cluster::testing::{TestCluster, TestClusterError};
 use crate::quic::harness::{self, LONG_PATIENCE, builder, client_of, issue, poll, prepare, status};
 use crate::support::node as id;
 
+/// Longer than the two election timeouts after which a leader no longer counts on a member.
+const SILENCE: Duration = Duration::from_secs(3);
+
 /// Founds a cluster of nodes 1 to 3, and writes to it. Returns it with an operator's client.
 async fn found() -> (TestCluster, Client) {
     let mut cluster = prepare(builder(6).configure(configure));
@@ -26,8 +29,7 @@ async fn found() -> (TestCluster, Client) {
 }
 
 fn configure(config: &mut Config) {
-    config.timing.election_timeout = Duration::from_millis(150)..Duration::from_millis(300);
-    config.limits.replace_after = Duration::from_secs(1);
+    config.limits.replace_after = SILENCE;
 }
 
 fn client_as(cluster: &TestCluster, nodes: impl IntoIterator<Item = u64>, caller: Caller) -> Client {
@@ -167,7 +169,7 @@ async fn forbidden_changes_and_changes_that_would_lose_quorum_are_rejected() {
     // The stopped node counts as available for a while.
     let is_silent = |members: &Members| {
         let away = members.members.iter().find(|member| member.node == id(others[0])).expect("a member");
-        away.silent.is_some_and(|silent| silent > Duration::from_secs(1))
+        away.silent.is_some_and(|silent| silent > SILENCE)
     };
     poll(async || operator.members().await.expect("a majority is up"), is_silent).await;
     let remove = operator.change_members(vec![Step::Remove(id(others[1]))]).await;

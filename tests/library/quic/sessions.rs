@@ -1,6 +1,7 @@
 //! Sessions and long answers over real QUIC: commands are executed once, and answers that are too long are rejected.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +11,14 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
 use rivven_cluster::testing::TestCluster;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::quic::harness::{builder, external};
 
 const MIB: usize = 1024 * 1024;
+/// Length of an answer that exceeds the limit, and the number of queries that have asked for it.
+const OVERSIZED: usize = 17 * MIB;
+static OVERSIZED_QUERIES: AtomicUsize = AtomicUsize::new(0);
 
 /// A state machine that counts how often each command was applied, and answers each with one mebibyte.
 #[derive(Default)]
@@ -28,6 +32,9 @@ impl StateMachine for Counter {
 
     /// Returns as many bytes as the number in the query, or the counts if the query is too short for a number.
     fn query(&self, query: &[u8]) -> Bytes {
+        if query == OVERSIZED.to_le_bytes() {
+            OVERSIZED_QUERIES.fetch_add(1, Ordering::Relaxed);
+        }
         match query.first_chunk::<8>() {
             Some(length) => Bytes::from(vec![0; usize::from_le_bytes(*length)]),
             None => format!("{:?}", self.0.values().collect::<Vec<_>>()).into(),
@@ -90,14 +97,13 @@ async fn oversized_response_fails_immediately_with_its_length_and_the_limit() {
     let (_cluster, client) = start(Limits::default()).await;
     let ask = async |length: usize| client.query(Bytes::copy_from_slice(&length.to_le_bytes())).await;
     assert_eq!(ask(15 * MIB).await.expect("a leader of one").answer.len(), 15 * MIB);
-    let began = Instant::now();
     // The second answer is longer than the memory limit for all clients together.
-    for (length, expected) in [(17 * MIB, 17 << 20), (300 * MIB, 300 << 20)] {
+    for (length, expected) in [(OVERSIZED, 17 << 20), (300 * MIB, 300 << 20)] {
         let refused = ask(length).await.expect_err("it is too long");
         let ClientError::AnswerTooLarge { length: found, limit } = refused else { panic!("{refused}") };
         assert_eq!((found, limit), (expected, 16 << 20));
     }
-    assert!(began.elapsed() < Duration::from_secs(5), "it was asked again and again");
+    assert_eq!(OVERSIZED_QUERIES.load(Ordering::Relaxed), 1, "the client does not ask again");
     let too_long = client.query(Bytes::from(vec![0; 5 * MIB])).await.expect_err("no node takes it");
     assert!(matches!(too_long, ClientError::Rejected(_)), "{too_long}");
     ask(1).await.expect("and it goes on");
