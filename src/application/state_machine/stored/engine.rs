@@ -125,7 +125,7 @@ pub(super) struct Engine {
     /// The receiver for which the journal is longer than its limit.
     pub(super) trim_waits_for: Option<NodeId>,
     /// Whether the last trim deleted as many records as one commit may.
-    #[cfg_attr(not(feature = "knobs"), allow(dead_code, reason = "only the simulator reads it"))]
+    #[cfg(feature = "knobs")]
     pub(super) is_trimming: bool,
     /// Time of the last tick. There is about one a second.
     pub(super) ticked_at: Instant,
@@ -187,6 +187,7 @@ impl Engine {
             readers: Readers::default(),
             receivers: BTreeMap::new(),
             trim_waits_for: None,
+            #[cfg(feature = "knobs")]
             is_trimming: false,
             ticked_at: Instant::ORIGIN,
             rests_for: 0,
@@ -507,7 +508,10 @@ impl Engine {
             self.stamp.journal_bytes = self.stamp.journal_bytes.saturating_sub(length_of(&oldest));
             changes.push((number, None));
         }
-        self.is_trimming = changes.len() == TRIMMED_MAX;
+        #[cfg(feature = "knobs")]
+        {
+            self.is_trimming = changes.len() == TRIMMED_MAX;
+        }
         Ok(changes)
     }
 
