@@ -259,9 +259,11 @@ impl Cluster {
     }
 
     fn run(&mut self, id: NodeId, job: Job) -> Input {
+        // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
+        let may_lock = self.processes[&id].node.lacks_state();
         match (&job, self.during_read) {
             (Job::Background(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed(),
-            (_, Some(step)) if self.random.chance(1, 30) => self.run_slowly(id, job, step),
+            (_, Some(step)) if self.random.chance(1, 30) && !may_lock => self.run_slowly(id, job, step),
             _ => job.run(),
         }
     }
