@@ -91,7 +91,7 @@ impl Context {
         wanted
     }
 
-    /// Returns the addresses of unreached members at which a node answers that is not listed there.
+    /// Returns the addresses of unreached members and temporary peers at which a node answers that is not listed there.
     fn misdirected_links(&self) -> BTreeSet<PeerName> {
         let members = self.membership().into_iter().flat_map(|members| members.members());
         let misdirected = members.filter(|member| *member != self.config.id).filter_map(|member| {
@@ -106,7 +106,21 @@ impl Context {
             let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);
             (is_wrong && !is_reached).then(|| address.clone())
         });
-        misdirected.collect()
+        let temporary = self.links.temporary().filter_map(|peer| self.misdirected_temporary_link(peer));
+        misdirected.chain(temporary).collect()
+    }
+
+    fn misdirected_temporary_link(&self, peer: NodeId) -> Option<PeerName> {
+        let address = self.links.temporary_address(peer)?;
+        let found = self.links.node_at(address)?;
+        // A configured address may be an alias of the host on which another node has replaced the peer.
+        if self.was_removed(peer) && self.config.peers.contains(address) {
+            return None;
+        }
+        let is_expected = self.links.temporary_address(found) == Some(address)
+            || self.listed(found).is_some_and(|listing| listing.address == *address);
+        let is_wrong = !is_expected || self.was_removed(found);
+        (is_wrong && self.links.reached_at(peer).is_none()).then(|| address.clone())
     }
 
     /// Dials a node that has sent its address, unless it is connected already or there are too many.

@@ -15,7 +15,8 @@
 //! directory.
 //!
 //! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
-//! is reached at most as a temporary peer, the link is therefore closed and dialled again every few seconds.
+//! is reached at most as a temporary peer, the link is therefore closed and dialled again every few seconds. So is the link
+//! to an unreached temporary peer.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
