@@ -130,3 +130,38 @@ impl Context {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use crate::application::kv::KeyValue;
+    use crate::node::tests::cluster::{Cluster, id, name};
+    use crate::node::{Caller, LinkState, Reply, Request};
+    use crate::raft::Step;
+
+    #[test]
+    fn link_to_a_temporary_peer_is_misdirected_if_an_unexpected_node_answers() {
+        const REMOVED: u64 = 3;
+        let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
+        let remove = Request::ChangeMembers(vec![Step::Remove(id(REMOVED))]);
+        assert!(matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. }));
+        cluster.pass(Duration::from_secs(10));
+        let mut cx = cluster.stop(1).cx;
+        // The peer, the number of its address, and the node that answers there.
+        let cases = [
+            ((9, 9, 9), false),
+            ((9, 9, 2), true),
+            ((8, 9, 9), false),
+            ((8, 2, 2), false),
+            ((REMOVED, REMOVED, 7), false),
+            ((8, REMOVED, REMOVED), true),
+        ];
+        for (case @ (peer, address, found), is_misdirected) in cases {
+            cx.links.keep_as_temporary_peer(id(peer), name(address), cx.now);
+            cx.update_links();
+            assert!(cx.links.note(&name(address), LinkState::Up { node: id(found) }));
+            assert_eq!(cx.misdirected_links().contains(&name(address)), is_misdirected, "{case:?}");
+        }
+    }
+}
