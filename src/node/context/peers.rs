@@ -141,6 +141,16 @@ mod tests {
     use crate::raft::Step;
 
     #[test]
+    fn link_to_a_member_is_misdirected_if_an_unlisted_node_answers() {
+        let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
+        cluster.pass(Duration::from_secs(10));
+        let mut cx = cluster.stop(1).cx;
+        assert!(cx.misdirected_links().is_empty());
+        assert!(cx.links.note(&name(2), LinkState::Up { node: id(9) }));
+        assert!(cx.misdirected_links().contains(&name(2)));
+    }
+
+    #[test]
     fn link_to_a_temporary_peer_is_misdirected_if_an_unexpected_node_answers() {
         const REMOVED: u64 = 3;
         let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
