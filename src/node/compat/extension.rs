@@ -34,6 +34,7 @@ const SUPERSEDED: u32 = 66;
 const STAMP: u32 = 67;
 const DAMAGED: u32 = 68;
 const RESTART: u32 = 69;
+const EQUAL_AGES: u32 = 70;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -60,6 +61,7 @@ pub(super) enum Extension {
         node: NodeId,
         listing: Listing,
     },
+    EqualAges,
 }
 
 impl Extension {
@@ -74,6 +76,7 @@ impl Extension {
             Extension::Stamp(lineage) => control(STAMP, lineage),
             Extension::Damaged(partitions) => control(DAMAGED, partitions),
             Extension::Restart(restart) => control(RESTART, restart),
+            Extension::EqualAges => control(EQUAL_AGES, &()),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -95,6 +98,7 @@ impl Extension {
                 STAMP => Extension::Stamp(take(&mut entry)?),
                 RESTART => Extension::Restart(take(&mut entry)?),
                 DAMAGED => Extension::Damaged(take(&mut entry)?),
+                EQUAL_AGES => Extension::EqualAges,
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

@@ -99,6 +99,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             encode_extensions(CallId { boot, ..no_call }, at, extensions)
         }
         PeerMessage::Behind => encode_extensions(no_call, at, [Extension::Behind]),
+        PeerMessage::EqualAges => encode_extensions(no_call, at, [Extension::EqualAges]),
         PeerMessage::Fitness(fitness) => encode_extensions(no_call, at, [Extension::Fitness(fitness)]),
         PeerMessage::Greeting(greeting) => encode_extensions(no_call, at, [Extension::Greeting(greeting)]),
         PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
@@ -168,6 +169,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         }
         Extension::InitialState(_) => return None,
         Extension::Behind => PeerMessage::Behind,
+        Extension::EqualAges => PeerMessage::EqualAges,
         Extension::Fitness(fitness) => PeerMessage::Fitness(fitness),
         Extension::Greeting(greeting) => PeerMessage::Greeting(greeting),
         Extension::Superseded(by) => PeerMessage::Superseded(by),

@@ -95,6 +95,8 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         applied: Position,
     },
+    /// Tells the leader of a slightly older cluster that the ages count as equal, so that the founding nodes decide.
+    EqualAges,
     /// Names the lineage of the sender on a link, or answers that.
     Greeting(Box<Greeting>),
     /// Tells a member that the sender stops, because it has learned of this later generation.
@@ -113,6 +115,7 @@ impl PeerMessage {
             PeerMessage::Formation(_)
                 | PeerMessage::Greeting(_)
                 | PeerMessage::ClusterAge { .. }
+                | PeerMessage::EqualAges
                 | PeerMessage::Notice { token: None, notice: Notice::Refused(_), .. }
         )
     }

@@ -134,6 +134,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Stamp(_)
         | PeerMessage::OlderCluster { .. }
         | PeerMessage::ClusterAge { .. }
+        | PeerMessage::EqualAges
         | PeerMessage::Unknown => false,
     }
 }
@@ -216,6 +217,7 @@ impl OtherClusters {
                     self.note_stranger(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
                 }
                 tell_time(cx, from);
+                self.report_tie(cx, from);
                 report_to_leader(cx, from);
             }
             // The rest of the older cluster may still run although this node of it was reset.
@@ -362,6 +364,19 @@ impl OtherClusters {
         if let Some(ForeignNode::OtherFounders(founders, _)) = self.met.get(&from) {
             let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
             self.note_stranger(cx, from, stranger);
+            self.report_tie(cx, from);
+        }
+    }
+
+    /// Tells another leader if this cluster wins only by its founding nodes.
+    ///
+    /// Each leader underestimates the other's age by the delay of a message. So the other one may see no tie, and win as well.
+    fn report_tie(&self, cx: &mut Context, to: NodeId) {
+        if let Some(stranger @ ForeignNode::OtherFounders(_, Some((time, heard)))) = self.met.get(&to)
+            && is_older(cx, stranger) == Some(false)
+            && time.after(cx.now.saturating_since(*heard)) > cx.cluster_time()
+        {
+            cx.send_to(to, PeerMessage::EqualAges);
         }
     }
 
@@ -445,6 +460,7 @@ impl Part for OtherClusters {
         let met: Vec<NodeId> = self.met.keys().copied().collect();
         for node in met {
             tell_time(cx, node);
+            self.report_tie(cx, node);
             report_to_leader(cx, node);
         }
     }

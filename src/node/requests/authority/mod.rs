@@ -168,6 +168,7 @@ impl Rank {
             | PeerMessage::Fitness(_)
             | PeerMessage::OlderCluster { .. }
             | PeerMessage::ClusterAge { .. }
+            | PeerMessage::EqualAges
             | PeerMessage::Unknown => Rank::Client,
             PeerMessage::ReadIndex(_)
             | PeerMessage::Probe(_)

@@ -373,6 +373,7 @@ fn every_message_against_every_node() {
         PeerMessage::Fitness(_) => PeerMessage::Fitness(Default::default()), UNLESS_REMOVED;
         PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
+        PeerMessage::EqualAges => PeerMessage::EqualAges, UNLESS_REMOVED;
         PeerMessage::Superseded(_) => PeerMessage::Superseded(foreign.lineage), OF_MEMBERS;
         PeerMessage::Stamp(_) => PeerMessage::Stamp(foreign.lineage), ALWAYS;
         PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;
