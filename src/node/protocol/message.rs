@@ -95,7 +95,7 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         applied: Position,
     },
-    /// Tells the leader of a slightly older cluster that the ages count as equal, so that the founding nodes decide.
+    /// Tells the leader of another cluster that the ages count as equal, so that the founding nodes decide.
     EqualAges,
     /// Names the lineage of the sender on a link, or answers that.
     Greeting(Box<Greeting>),

@@ -351,7 +351,7 @@ impl<S: StateMachine> Node<S> {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
             }
             PeerMessage::ClusterAge { time, .. } => state.other_clusters.hear_time(cx, from, time),
-            PeerMessage::EqualAges => state.other_clusters.hear_time(cx, from, cx.cluster_time()),
+            PeerMessage::EqualAges => state.other_clusters.hear_tie(cx, from),
         }
     }
 

@@ -361,23 +361,45 @@ impl OtherClusters {
 
     /// Records for how long another cluster has had a leader, as reported by that leader.
     pub(in crate::node) fn hear_time(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
-        if let Some(ForeignNode::OtherFounders(founders, _)) = self.met.get(&from) {
-            let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
-            self.note_stranger(cx, from, stranger);
-            self.report_tie(cx, from);
+        let had_won_tie = self.wins_tie(cx, from);
+        self.note_time(cx, from, time);
+        if had_won_tie && !self.wins_tie(cx, from) {
+            // This withdraws the report. Otherwise both clusters could yield.
+            tell_time(cx, from);
+        }
+        self.report_tie(cx, from);
+    }
+
+    /// Handles the report of another leader that the ages count as equal. A follower does not know its cluster's age.
+    pub(in crate::node) fn hear_tie(&mut self, cx: &mut Context, from: NodeId) {
+        if cx.leads() {
+            self.note_time(cx, from, cx.cluster_time());
         }
     }
 
-    /// Tells another leader if this cluster wins only by its founding nodes.
+    fn note_time(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+        if let Some(ForeignNode::OtherFounders(founders, _)) = self.met.get(&from) {
+            let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
+            self.note_stranger(cx, from, stranger);
+        }
+    }
+
+    /// Tells another leader if this cluster wins by its founding nodes.
     ///
     /// Each leader underestimates the other's age by the delay of a message. So the other one may see no tie, and win as well.
     fn report_tie(&self, cx: &mut Context, to: NodeId) {
-        if let Some(stranger @ ForeignNode::OtherFounders(_, Some((time, heard)))) = self.met.get(&to)
-            && is_older(cx, stranger) == Some(false)
-            && time.after(cx.now.saturating_since(*heard)) > cx.cluster_time()
-        {
+        if self.wins_tie(cx, to) {
             cx.send_to(to, PeerMessage::EqualAges);
         }
+    }
+
+    fn wins_tie(&self, cx: &Context, against: NodeId) -> bool {
+        let Some(stranger @ ForeignNode::OtherFounders(_, Some((time, heard)))) = self.met.get(&against)
+        else {
+            return false;
+        };
+        let theirs = time.after(cx.now.saturating_since(*heard));
+        is_tie(theirs, cx.cluster_time()) && is_older(cx, stranger) == Some(false)
     }
 
     /// Returns the message for operators about another cluster, if there is one.
@@ -512,11 +534,14 @@ fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
         ForeignNode::OtherFounders(founders, time) => {
             let (time, heard) = (*time).filter(|_| cx.leads())?;
             let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());
-            let are_equal = theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES);
             let ours_founders = cx.formation.standing().cluster()?;
-            Some(if are_equal { founders < ours_founders } else { theirs > ours })
+            Some(if is_tie(theirs, ours) { founders < ours_founders } else { theirs > ours })
         }
     }
+}
+
+fn is_tie(theirs: ClusterTime, ours: ClusterTime) -> bool {
+    theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES)
 }
 
 #[cfg(test)]

@@ -191,15 +191,16 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
 
 #[test]
 fn leader_that_wins_only_by_its_founders_reports_the_tie() {
-    for (older_by, is_tie) in [(0, false), (990, true), (1010, false)] {
-        let mut node = established();
-        says(&mut node, 9, answer_of(&[8, 9]));
+    let mut node = established();
+    says(&mut node, 9, answer_of(&[8, 9]));
+    // The last answer withdraws the report.
+    for (older_by, answers) in [(1010, false), (0, true), (990, true), (1010, true), (1010, false)] {
         let time = node.cx.cluster_time().after(Duration::from_millis(older_by));
         let age = PeerMessage::ClusterAge { time, listing: node.cx.listing(), applied: Position::default() };
         let outputs = says(&mut node, 9, encoded(9, age));
         let is_answer =
             |output: &Output| matches!(output, Output::Send { to: Peer::Node(to), .. } if *to == id(9));
-        assert_eq!(outputs.iter().any(is_answer), is_tie, "{older_by} ms");
+        assert_eq!(outputs.iter().any(is_answer), answers, "{older_by} ms");
     }
 }
 
@@ -212,6 +213,14 @@ fn older_cluster_yields_to_lower_founders_that_report_a_tie() {
     assert_eq!(node.state.other_clusters.check_gives_way(&node.cx), Ok(()));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::YoungerCluster { member: id(9) }))]);
+}
+
+#[test]
+fn follower_ignores_the_report_of_a_tie() {
+    let mut node = start(formed(), Instant::ORIGIN);
+    says(&mut node, 9, answer_of(&[1]));
+    says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
+    assert!(matches!(node.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None)));
 }
 
 #[test]
