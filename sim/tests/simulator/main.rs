@@ -14,6 +14,7 @@ mod quic;
 mod released;
 mod releases;
 mod replicas;
+mod scenarios;
 mod seeds;
 mod storage;
 mod swim;

@@ -20,7 +20,7 @@ use rivven_sim::storage::folder::SimFolder;
 use rivven_sim::storage::suite::owner;
 use rivven_sim::world::{Options, run};
 
-fn passes(text: &str) {
+pub(crate) fn passes(text: &str) {
     let report = run(&Scenario::parse(text).expect("a scenario"), Options::default());
     assert_eq!(report.violation, None);
     assert!(report.elections > 0, "no cluster has formed");
