@@ -3,11 +3,16 @@
 //! Such a node can wait for its disk instead of handing the write to another thread. Any other node must not: reads would
 //! wait behind the sync, and concurrent writes would no longer be pipelined.
 
+use core::time::Duration;
+
+use crate::base::time::Instant;
 use crate::node::{Input, Lane, Message, Request, WriteBatch};
 use crate::raft::{Body, Indexes};
 
 /// Number of batches after any other work for which more of it is expected.
 const BUSY_BATCHES: u8 = 4;
+/// Time after which it is no longer expected, however few batches there were.
+const BUSY_TIME: Duration = Duration::from_millis(10);
 /// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
 const ENTRIES_MAX: usize = 2;
 /// Maximum size of such an entry in bytes.
@@ -18,14 +23,12 @@ const ENTRY_BYTES_MAX: usize = 16 * 1024;
 pub(super) struct Demand {
     /// Number of further batches for which the node counts as busy.
     busy_for: u8,
+    busy_until: Instant,
 }
 
 impl Demand {
     /// Notes an input that a node with these indexes is about to handle.
-    pub(super) fn note(&mut self, input: &Input, indexes: impl FnOnce() -> Option<Indexes>) {
-        if self.busy_for == BUSY_BATCHES {
-            return;
-        }
+    pub(super) fn note(&mut self, now: Instant, input: &Input, indexes: impl FnOnce() -> Option<Indexes>) {
         let is_concurrent = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
         let is_busy = if let Input::Request { request, .. } = input {
             !matches!(request, Request::Propose(_)) || is_concurrent()
@@ -37,15 +40,16 @@ impl Demand {
         };
         if is_busy {
             self.busy_for = BUSY_BATCHES;
+            self.busy_until = now + BUSY_TIME;
         }
     }
 
     /// Notes a batch, and returns whether the node will probably be idle until it is durable.
-    pub(super) fn is_idle_during(&mut self, batch: &WriteBatch) -> bool {
+    pub(super) fn is_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
         let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
         let has_more = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
-        let was_busy = self.busy_for > 0;
+        let was_busy = self.busy_for > 0 && now < self.busy_until;
         self.busy_for = self.busy_for.saturating_sub(1);
         is_short && !has_more && !was_busy
     }
@@ -75,8 +79,10 @@ mod tests {
     fn busy_for(input: &Input, uncommitted: u64) -> Option<u8> {
         let (commit, last) = (LogIndex::new(7), LogIndex::new(7 + uncommitted));
         let mut demand = Demand::default();
-        demand.note(input, || Some(Indexes { last, persisted: last, commit, applied: commit }));
-        (0..100).find(|_| demand.is_idle_during(&batch(1, 10)))
+        demand.note(Instant::ORIGIN, input, || {
+            Some(Indexes { last, persisted: last, commit, applied: commit })
+        });
+        (0..100).find(|_| demand.is_idle_during(Instant::ORIGIN, &batch(1, 10)))
     }
 
     #[test]
@@ -96,8 +102,18 @@ mod tests {
     }
 
     #[test]
+    fn occasional_request_does_not_keep_a_quiet_node_busy() {
+        let input =
+            Input::Request { id: RequestId::new(1), from: Caller::Operator, request: Request::Status };
+        let mut demand = Demand::default();
+        demand.note(Instant::ORIGIN, &input, || None);
+        assert!(!demand.is_idle_during(Instant::ORIGIN + BUSY_TIME / 2, &batch(1, 10)));
+        assert!(demand.is_idle_during(Instant::ORIGIN + BUSY_TIME, &batch(1, 10)));
+    }
+
+    #[test]
     fn node_does_not_wait_for_a_large_batch() {
-        assert!(!Demand::default().is_idle_during(&batch(ENTRIES_MAX + 1, 10)));
-        assert!(!Demand::default().is_idle_during(&batch(1, ENTRY_BYTES_MAX + 1)));
+        assert!(!Demand::default().is_idle_during(Instant::ORIGIN, &batch(ENTRIES_MAX + 1, 10)));
+        assert!(!Demand::default().is_idle_during(Instant::ORIGIN, &batch(1, ENTRY_BYTES_MAX + 1)));
     }
 }

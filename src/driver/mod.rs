@@ -474,7 +474,7 @@ where
         let now = self.clock.now();
         self.observed_at = now;
         self.observer.input(now, &input);
-        self.demand.note(&input, || self.node.indexes());
+        self.demand.note(now, &input, || self.node.indexes());
         let node = &mut self.node;
         catch_panic(|| node.handle(now, NodeInput::of_released(input, node.id())))
     }
@@ -543,7 +543,7 @@ where
 
     fn start_operation(&mut self, operation: StoreOperation) -> Result<(), DriverError> {
         match operation {
-            StoreOperation::Write(batch) if self.demand.is_idle_during(&batch) => {
+            StoreOperation::Write(batch) if self.demand.is_idle_during(self.observed_at, &batch) => {
                 self.disk.submit_while_idle(batch)
             }
             StoreOperation::Write(batch) => self.disk.submit(batch),

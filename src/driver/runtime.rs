@@ -166,6 +166,7 @@ impl Threads {
                 };
                 state.is_away = true;
                 if state.left_at.replace(Instant::now()).is_none() {
+                    drop(state);
                     self.has_changed.notify_one();
                 }
                 Poll::Ready(Some(work))

@@ -141,9 +141,7 @@ impl StorageThread {
     pub(super) fn write_here_if_fast(&self, batch: WriteBatch) {
         let mut state = self.0.state();
         state.push(StorageCommand::Write(batch));
-        // After a pause, the storage thread has to wake up in any case, to schedule its maintenance.
-        let is_ready = |store: &Store| store.tidiness == Ok(true) && store.slow_writes < SLOW_WRITES;
-        let is_ready = state.store.as_ref().is_some_and(is_ready);
+        let is_ready = state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
         drop(state);
         let shared = Arc::clone(&self.0);
         if !(is_ready && runtime::defer(Box::new(move || shared.write_here()))) {
@@ -205,12 +203,15 @@ impl Shared {
         let state = self.state();
         let is_alone =
             state.waiting() == 1 && matches!(state.queue.writes.front(), Some(StorageCommand::Write(_)));
+        // After a pause, the storage thread sleeps without a timeout, and has to schedule its maintenance.
+        let was_tidy = state.store.as_ref().is_some_and(|store| store.tidiness == Ok(false));
         let completion = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
         let state = self.state();
-        if state.waiting() > 0 || state.is_closed || state.has_panicked {
+        let has_work = state.waiting() > 0 || state.is_closed || state.has_panicked;
+        drop(state);
+        if has_work || was_tidy {
             self.has_changed.notify_one();
         }
-        drop(state);
         Box::new(move || self.report(completion))
     }
 

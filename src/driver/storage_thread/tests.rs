@@ -156,3 +156,54 @@ fn runtime_performs_a_write_only_if_no_other_operation_waits() {
         assert_eq!(shared.state().waiting(), left);
     }
 }
+
+/// A store that reports its writes with their threads, and its steps of maintenance.
+struct Reporting(mpsc::UnboundedSender<String>);
+
+impl Storage for Reporting {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        Ok(Durable::default())
+    }
+
+    fn write(&mut self, _: &WriteBatch) -> Result<(), StorageError> {
+        self.0.send(std::thread::current().name().unwrap().to_owned()).unwrap();
+        Ok(())
+    }
+
+    fn read(&mut self, _: &Read) -> Result<Vec<Batch>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    fn save(&mut self, _: &Snapshot) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn tidy(&mut self) -> Result<bool, StorageError> {
+        self.0.send("tidy".to_owned()).unwrap();
+        Ok(false)
+    }
+}
+
+#[test]
+fn write_after_a_pause_runs_on_the_runtime_and_is_followed_by_maintenance() {
+    let test = async {
+        let (sender, mut reports) = mpsc::unbounded_channel();
+        let (thread, _gone) =
+            StorageThread::start(Box::new(Reporting(sender)), mpsc::unbounded_channel().0).unwrap();
+        let mut next =
+            async || tokio::time::timeout(Duration::from_secs(30), reports.recv()).await.unwrap().unwrap();
+        assert_eq!(next().await, "tidy");
+        // The storage thread takes a write that arrives before it has fallen asleep.
+        for _ in 0..100 {
+            tokio::time::sleep(IDLE_TIME).await;
+            thread.write_here_if_fast(WriteBatch::default());
+            let writer = next().await;
+            assert_eq!(next().await, "tidy");
+            if writer == "rivven node" {
+                return;
+            }
+        }
+        panic!("the runtime's thread performs no write");
+    };
+    run_dedicated(test).unwrap();
+}
