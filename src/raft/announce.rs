@@ -37,8 +37,12 @@ impl Announcement {
         }
     }
 
-    /// Sends the commit index to each follower that has the whole log, once, if the time for that has come.
-    pub(super) fn announce(&mut self, now: Instant, raft: &mut raft::Raft<Log>) {
+    pub(super) fn has_informed_none(&self) -> bool {
+        !matches!(self, Announcement::Committed { informed: Some(informed), .. } if !informed.is_empty())
+    }
+
+    /// Follows the log and the time.
+    pub(super) fn update(&mut self, now: Instant, raft: &raft::Raft<Log>) {
         let commit = raft.raft_log.committed;
         *self = match (core::mem::take(self), commit == raft.raft_log.last_index()) {
             _ if raft.state != StateRole::Leader => Announcement::NotLeading,
@@ -54,12 +58,18 @@ impl Announcement {
             }
             (same @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => same,
         };
-        let Announcement::Committed { informed: Some(informed), .. } = self else { return };
+    }
+
+    /// Sends the commit index to each follower that has the whole log, once, if the time for that has come. Returns whether it
+    /// has sent anything.
+    pub(super) fn send(&mut self, raft: &mut raft::Raft<Log>) -> bool {
+        let Announcement::Committed { informed: Some(informed), .. } = self else { return false };
+        let commit = raft.raft_log.committed;
         let complete =
             raft.prs().iter().filter(|(node, progress)| **node != raft.id && progress.matched == commit);
         let uninformed: Vec<u64> =
             complete.map(|(node, _)| *node).filter(|node| informed.insert(*node)).collect();
-        for to in uninformed {
+        for to in uninformed.iter().copied() {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
             message.from = raft.id;
@@ -68,5 +78,6 @@ impl Announcement {
             message.commit = commit;
             raft.msgs.push(message);
         }
+        !uninformed.is_empty()
     }
 }

@@ -32,6 +32,7 @@ use raft::{RawNode, StateRole};
 use serde::{Deserialize, Serialize};
 
 use super::log::Log;
+use super::quiet::HeartbeatRound;
 use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
 use crate::base::rng::{Seed, Stream};
 use crate::base::time::Instant;
@@ -50,6 +51,7 @@ pub(super) struct ClockImage {
     timeout: usize,
     ticked_until: Instant,
     sync: BallotSync,
+    round: HeartbeatRound,
 }
 
 /// The last write of a term or a vote.
@@ -64,9 +66,9 @@ struct BallotSync {
 impl ClockImage {
     /// Restores the clock. `raw` must have the same term, role and leader as when the image was taken.
     pub(super) fn restore(self, raw: &mut RawNode<Log>) -> ElectionClock {
-        let ClockImage { stream, range, timeout, ticked_until, sync } = self;
+        let ClockImage { stream, range, timeout, ticked_until, sync, round } = self;
         let mut clock =
-            ElectionClock { stream, range, timeout, drawn_for: standing(raw), ticked_until, sync };
+            ElectionClock { stream, range, timeout, drawn_for: standing(raw), ticked_until, sync, round };
         clock.settle(raw);
         clock
     }
@@ -85,6 +87,7 @@ pub(super) struct ElectionClock {
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
     sync: BallotSync,
+    pub(super) round: HeartbeatRound,
 }
 
 impl ElectionClock {
@@ -97,15 +100,23 @@ impl ElectionClock {
     ) -> ElectionClock {
         let stream = seed.stream("raft election timeout", 0);
         let drawn_for = standing(raw);
-        let sync = BallotSync::default();
-        let mut clock = ElectionClock { stream, range, timeout: 0, drawn_for, ticked_until: now, sync };
+        let (sync, round) = Default::default();
+        let mut clock =
+            ElectionClock { stream, range, timeout: 0, drawn_for, ticked_until: now, sync, round };
         clock.draw(raw);
         clock
     }
 
     pub(super) fn image(&self) -> ClockImage {
         let (stream, range) = (self.stream.clone(), self.range.clone());
-        ClockImage { stream, range, timeout: self.timeout, ticked_until: self.ticked_until, sync: self.sync }
+        ClockImage {
+            stream,
+            range,
+            timeout: self.timeout,
+            ticked_until: self.ticked_until,
+            sync: self.sync,
+            round: self.round.clone(),
+        }
     }
 
     /// Records that a new term or vote is being written.
@@ -137,13 +148,17 @@ impl ElectionClock {
             raw.raft.set_randomized_election_timeout(self.timeout);
         } else {
             self.drawn_for = standing(raw);
+            self.round = HeartbeatRound::default();
             self.draw(raw);
         }
     }
 
     /// Pays the owed ticks that have no effect, so that the counters of raft-rs are up to date.
     pub(super) fn deliver_quiet_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>) {
-        let quiet = ticks_until_event(raw).map_or(u64::MAX, |ticks| ticks - 1);
+        if now < self.ticked_until + TICK {
+            return;
+        }
+        let quiet = ticks_until_event(raw, &self.round).map_or(u64::MAX, |ticks| ticks - 1);
         let payable = self.due_ticks(now).min(quiet);
         for _ in 0..self.skip_pause(payable) {
             self.tick(raw);
@@ -160,7 +175,8 @@ impl ElectionClock {
         self.forgive_short_pause(now, raw);
         let mut has_skipped = false;
         for _ in 0..self.skip_pause(self.due_ticks(now)) {
-            let campaigns = raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1);
+            let campaigns =
+                raw.raft.state != StateRole::Leader && ticks_until_event(raw, &self.round) == Some(1);
             if campaigns && !may_campaign {
                 self.ticked_until = self.ticked_until + TICK;
                 has_skipped = true;
@@ -195,7 +211,8 @@ impl ElectionClock {
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
     fn forgive_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
-        let (due, heartbeat) = (self.due_ticks(now), to_u64(raw.raft.heartbeat_timeout()));
+        let (due, heartbeat) =
+            (self.due_ticks(now), to_u64(raw.raft.heartbeat_timeout() + self.round.delay(&raw.raft)));
         if raw.raft.state == StateRole::Leader && (heartbeat..self.range.end).contains(&due) {
             self.ticked_until = self.ticked_until + ticks(due - heartbeat);
         }
@@ -203,10 +220,10 @@ impl ElectionClock {
 
     /// Returns the time of the next tick that has an effect.
     pub(super) fn deadline(&self, raw: &RawNode<Log>) -> Option<Instant> {
-        ticks_until_event(raw).map(|count| self.ticked_until + ticks(count))
+        ticks_until_event(raw, &self.round).map(|count| self.ticked_until + ticks(count))
     }
 
-    /// Returns the time of the last periodic heartbeat of this leader.
+    /// Returns the time of the last periodic heartbeat of this leader, plus the time by which the next one was postponed.
     pub(super) fn last_heartbeat(&self, raw: &RawNode<Log>) -> Instant {
         let elapsed = to_u64(raw.raft.heartbeat_elapsed());
         self.ticked_until - ticks(elapsed)
@@ -224,7 +241,17 @@ impl ElectionClock {
         if raw.raft.state != StateRole::Leader && log.persisted != log.last_index() && is_alone() {
             return;
         }
+        let is_postponed = self.round.delay(&raw.raft) > 0;
+        self.round.note_tick();
+        // The check for a majority is never postponed.
+        if is_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
+            raw.raft.election_elapsed += 1;
+            return;
+        }
         raw.tick();
+        if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {
+            self.round = HeartbeatRound::default();
+        }
         self.settle(raw);
     }
 
@@ -261,10 +288,11 @@ fn standing(raw: &RawNode<Log>) -> (u64, StateRole, u64) {
 }
 
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
-fn ticks_until_event(raw: &RawNode<Log>) -> Option<u64> {
+fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
     let left = if raft.state == StateRole::Leader {
-        let to_heartbeat = raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed());
+        let to_heartbeat =
+            raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.delay(raft);
         let to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
         to_heartbeat.min(to_quorum_check)
     } else if raft.promotable() {

@@ -61,6 +61,7 @@ mod message;
 mod outstanding;
 mod payload;
 mod promise;
+mod quiet;
 mod read;
 mod ready;
 mod recovery;
@@ -81,6 +82,7 @@ use self::election::ElectionClock;
 use self::log::Log;
 use self::outstanding::Outstanding;
 use self::promise::Promise;
+use self::quiet::HeartbeatRound;
 use self::read::ReadRounds;
 use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine;
@@ -362,7 +364,6 @@ impl Raft {
         self.outputs.push_back(Output::Refused { from, refusal });
     }
 
-    /// Appends all proposals in one step, because each step sends an append to every follower.
     fn handle_proposals(&mut self, proposals: Vec<Proposal>) {
         let ids: Vec<RequestId> = proposals.iter().map(|proposal| proposal.id).collect();
         if self.raw.raft.state != StateRole::Leader {
@@ -375,22 +376,46 @@ impl Raft {
         }
         let index = LogIndex::new(self.raw.raft.raft_log.last_index()).next();
         let first = Position { index, term: Term::new(self.raw.raft.term) };
-        let mut message = eraftpb::Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.raw.raft.id;
-        message.set_entries(proposals.into_iter().map(into_entry).collect());
-        let output = match self.raw.step(message) {
+        let output = match self.propose(proposals.into_iter().map(|proposal| proposal.command)) {
             Ok(()) => Output::Appended { first, ids },
             Err(_) => Output::Declined { ids, reason: Decline::Busy },
         };
         self.outputs.push_back(output);
     }
 
-    fn handle_note(&mut self, command: Bytes) {
+    /// Appends commands in one step, because each step sends an append to every follower.
+    fn propose(&mut self, commands: impl Iterator<Item = Bytes>) -> raft::Result<()> {
+        let mut message = eraftpb::Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.raw.raft.id;
+        message.set_entries(commands.map(into_entry).collect());
+        self.raw.step(message)
+    }
+
+    fn handle_notes(&mut self, command: Bytes, count: usize) {
         if self.raw.raft.state == StateRole::Leader {
-            // raft-rs drops it while too much is uncommitted. The caller then repeats it.
-            let _ = self.raw.propose(Vec::new(), command.into());
+            // raft-rs drops them while too much is uncommitted. The caller then repeats them.
+            let _ = self.propose(core::iter::repeat_n(command, count));
         }
+    }
+
+    /// Works like [`Input::Note`] for one or more equal entries.
+    pub(crate) fn append_notes(&mut self, now: Instant, command: Bytes, count: usize) {
+        self.begin_input(now);
+        self.handle_notes(command, count);
+        self.end_input();
+    }
+
+    fn begin_input(&mut self, now: Instant) {
+        self.note_time(now);
+        self.raw.mut_store().begin_step();
+        self.clock.deliver_quiet_ticks(now, &mut self.raw);
+    }
+
+    fn end_input(&mut self) {
+        self.clock.settle(&mut self.raw);
+        self.note_standing();
+        self.announcement.update(self.now, &self.raw.raft);
     }
 
     fn handle_persisted(&mut self, number: ReadyNumber) {
@@ -434,7 +459,7 @@ impl Raft {
     pub(crate) fn hasten_announcement(&mut self) {
         if let Announcement::Committed { informed, .. } = &mut self.announcement {
             informed.get_or_insert_default();
-            self.announcement.announce(self.now, &mut self.raw.raft);
+            self.announce();
         }
     }
 
@@ -451,7 +476,17 @@ impl Raft {
             self.clock.abstain(&mut self.raw);
         }
         self.note_standing();
-        self.announcement.announce(self.now, &mut self.raw.raft);
+        self.announcement.update(self.now, &self.raw.raft);
+    }
+
+    /// Sends the announcements that are due. Returns whether there were any.
+    fn announce(&mut self) -> bool {
+        let is_first = self.announcement.has_informed_none();
+        let has_sent = self.announcement.send(&mut self.raw.raft);
+        if has_sent && is_first {
+            self.clock.round = HeartbeatRound::default();
+        }
+        has_sent
     }
 
     /// Skips the first election timeout of a cluster's only founding node, which has no leader or rival to wait for.
@@ -477,13 +512,11 @@ impl Machine for Raft {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        self.note_time(now);
-        self.raw.mut_store().begin_step();
-        self.clock.deliver_quiet_ticks(now, &mut self.raw);
+        self.begin_input(now);
         match input {
             Input::Message { from, message } => self.handle_message(from, message),
             Input::Propose(proposals) => self.handle_proposals(proposals),
-            Input::Note(command) => self.handle_note(command),
+            Input::Note(command) => self.handle_notes(command, 1),
             Input::ReadIndex(round) => {
                 self.outputs.extend(self.reads.give_up());
                 self.outputs.extend(self.reads.begin(round, &mut self.raw));
@@ -498,9 +531,7 @@ impl Machine for Raft {
             Input::Compact { at, membership, retained } => self.handle_compact(at, &membership, retained),
             Input::Unreachable(node) => self.raw.report_unreachable(node.value()),
         }
-        self.clock.settle(&mut self.raw);
-        self.note_standing();
-        self.announcement.announce(self.now, &mut self.raw.raft);
+        self.end_input();
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -516,6 +547,10 @@ impl Machine for Raft {
                 self.collect_ready();
                 self.clock.settle(&mut self.raw);
             }
+        }
+        // Announcements come last, so that they do not delay the answers to the committed commands.
+        if self.outputs.is_empty() && self.announce() {
+            return self.poll();
         }
         self.outputs.pop_front()
     }
@@ -559,8 +594,8 @@ fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft
     }
 }
 
-fn into_entry(proposal: Proposal) -> eraftpb::Entry {
-    eraftpb::Entry { data: payload::to_field(proposal.command), ..eraftpb::Entry::default() }
+fn into_entry(command: Bytes) -> eraftpb::Entry {
+    eraftpb::Entry { data: payload::to_field(command), ..eraftpb::Entry::default() }
 }
 
 #[cfg(test)]

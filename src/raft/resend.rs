@@ -38,6 +38,9 @@ impl Raft {
     pub(super) fn step(&mut self, from: NodeId, message: Message) {
         let is_heartbeat = matches!(message.body, Body::HeartbeatResponse { .. });
         let is_first = is_heartbeat && self.is_first_since_heartbeat(from);
+        if is_heartbeat && message.term.value() == self.raw.raft.term {
+            self.clock.round.note_answer(from.value());
+        }
         if !self.passes_fence(from, &message) {
             return;
         }

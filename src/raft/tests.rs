@@ -45,7 +45,7 @@ fn hand_over(raft: &mut Raft) {
 /// Delivers a message of the current term, which the guard must admit.
 fn receive(raft: &mut Raft, from: u64, body: Body) {
     let message = Message { to: node(1), term: raft.standing().term, body };
-    raft.handle(Instant::ORIGIN, Input::Message { from: node(from), message });
+    raft.handle(raft.now, Input::Message { from: node(from), message });
     assert_eq!(raft.refusals(), &BTreeMap::new());
 }
 
@@ -54,7 +54,7 @@ fn drain(raft: &mut Raft) -> Vec<Output> {
     let mut outputs = Vec::new();
     while let Some(output) = raft.poll() {
         if let Output::Persist(write) = output {
-            raft.handle(Instant::ORIGIN, Input::Persisted(write.number));
+            raft.handle(raft.now, Input::Persisted(write.number));
         } else {
             outputs.push(output);
         }
@@ -158,4 +158,74 @@ fn only_appends_and_heartbeats_count_as_messages_of_a_leader() {
         bodies.map(|body| is_well_formed(&Message { to: node(1), term: TERM, body })),
         [true, true, false]
     );
+}
+
+/// Lets both followers store the whole log. Returns the outputs of the leader.
+fn replicate(raft: &mut Raft) -> Vec<Output> {
+    drain(raft);
+    let Indexes { last, commit, .. } = raft.indexes();
+    for follower in [2, 3] {
+        receive(raft, follower, Body::AppendAccepted { index: last, commit });
+    }
+    drain(raft)
+}
+
+fn answer_heartbeat(raft: &mut Raft, followers: &[u64]) {
+    for follower in followers {
+        let commit = raft.indexes().commit;
+        receive(raft, *follower, Body::HeartbeatResponse { commit, context: Bytes::new() });
+    }
+    drain(raft);
+}
+
+fn is_heartbeat(output: &Output) -> bool {
+    matches!(output, Output::Send { message: Message { body: Body::Heartbeat { .. }, .. }, .. })
+}
+
+/// Returns the milliseconds until the next heartbeat.
+fn wait_for_heartbeat(raft: &mut Raft) -> u128 {
+    let began = raft.now;
+    while !drain(raft).iter().any(is_heartbeat) {
+        assert_eq!(raft.standing().role, Role::Leader);
+        raft.handle_timeout(raft.deadline().unwrap());
+    }
+    raft.now.saturating_since(began).as_millis()
+}
+
+#[test]
+fn heartbeat_is_postponed_only_after_all_followers_have_answered() {
+    let mut raft = leader();
+    replicate(&mut raft);
+    let rounds = [(&[2, 3][..], 120), (&[2, 3], 120), (&[2], 50), (&[], 50), (&[3], 50)];
+    for (followers, millis) in rounds.into_iter().cycle().take(50) {
+        answer_heartbeat(&mut raft, followers);
+        assert_eq!(wait_for_heartbeat(&mut raft), millis, "after answers from {followers:?}");
+    }
+}
+
+#[test]
+fn heartbeat_is_not_postponed_while_an_entry_or_a_read_waits() {
+    for input in [Input::Note("command".into()), Input::ReadIndex(1)] {
+        let mut raft = leader();
+        replicate(&mut raft);
+        raft.handle(raft.now, input);
+        answer_heartbeat(&mut raft, &[2, 3]);
+        assert_eq!(wait_for_heartbeat(&mut raft), 50);
+    }
+}
+
+#[test]
+fn announcement_follows_its_commit_and_replaces_a_heartbeat() {
+    let mut raft = leader();
+    replicate(&mut raft);
+    raft.handle_timeout(raft.now + TICK);
+    for _ in 0..8 {
+        raft.handle(raft.now, Input::Note("command".into()));
+        let outputs = replicate(&mut raft);
+        assert!(matches!(outputs[0], Output::Commit(_)), "{outputs:?}");
+        assert_eq!(outputs.iter().filter(|output| is_heartbeat(output)).count(), 2);
+        answer_heartbeat(&mut raft, &[2, 3]);
+        raft.handle_timeout(raft.now + 6 * TICK);
+        assert_eq!(drain(&mut raft), []);
+    }
 }

@@ -12,7 +12,8 @@ use super::election::{TICK, in_ticks};
 pub struct Timing {
     /// The half-open range from which a follower draws its random election timeout (Raft §5.2).
     pub election_timeout: Range<Duration>,
-    /// Time between two heartbeats of a leader.
+    /// Time between two heartbeats of a leader. It is [longer](crate::guide::consensus#heartbeats) while all followers answer
+    /// and lack nothing.
     pub heartbeat_interval: Duration,
 }
 

@@ -88,7 +88,7 @@ pub struct QueryContext {
     pub index: LogIndex,
     /// The node's estimate of the current cluster time. It is at least the time of the last applied command.
     ///
-    /// The leader's estimate is exact, and that of a follower lags by up to a heartbeat interval. Two queries may
+    /// The leader's estimate is exact, and that of a follower lags by up to three heartbeat intervals. Two queries may
     /// therefore see times in the wrong order. Decide in [`StateMachine::deadline_reached`] what all nodes must agree on.
     pub time: Duration,
     /// Active version of the state machine.

@@ -20,7 +20,7 @@ use super::{Rule, Verdict, broken};
 /// Tolerance for the rounding of cluster time.
 const ROUNDING: Duration = Duration::from_millis(10);
 
-/// Longest interval between two heartbeats within which no follower gives up its leader.
+/// Longest interval between two heartbeats within which no follower of any cluster gives up its leader.
 const HEARTBEATS_APART: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
@@ -55,6 +55,8 @@ struct Idle {
 /// Remembers when the leaders appended their entries.
 #[derive(Clone, Default)]
 pub struct ClusterTime {
+    /// The same interval as [`HEARTBEATS_APART`], for the timeouts of this cluster.
+    heartbeats_apart: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
     appended: BTreeMap<(Term, LogIndex), Duration>,
     /// Cluster time after the last committed entry.
@@ -74,6 +76,16 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
+    /// Creates the checker for nodes with this shortest election timeout.
+    pub fn new(election_min: Duration) -> ClusterTime {
+        ClusterTime { heartbeats_apart: election_min / 2, ..ClusterTime::default() }
+    }
+
+    /// Returns a checker for the same nodes that has seen nothing.
+    pub fn emptied(&self) -> ClusterTime {
+        ClusterTime { heartbeats_apart: self.heartbeats_apart, ..ClusterTime::default() }
+    }
+
     /// Records the last index of a leader after a step.
     pub fn leads(&mut self, term: Term, last: LogIndex, now: Duration) {
         self.appended.entry((term, last)).or_insert(now);
@@ -119,7 +131,7 @@ impl ClusterTime {
             } => {
                 let Some(heard) = idle.heard.take() else { return };
                 let before = core::mem::replace(&mut idle.answered, heard);
-                if heard <= before + HEARTBEATS_APART {
+                if heard <= before + self.heartbeats_apart.max(HEARTBEATS_APART) {
                     idle.until = before;
                 }
             }

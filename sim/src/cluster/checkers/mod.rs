@@ -292,7 +292,8 @@ impl Checkers {
         checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
         checkers.machines = Machines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
-        checkers.cluster_time = scenario.has_even_clocks().then(ClusterTime::default);
+        checkers.cluster_time =
+            scenario.has_even_clocks().then(|| ClusterTime::new(Duration::from_millis(shape.election_min)));
         if app.coordinates() && shape.uses_transactions() {
             checkers.coordination = Some(Coordination::new(scenario.has_even_clocks()));
         }
@@ -630,7 +631,7 @@ impl Checkers {
         self.links.has_lost_nodes = true;
         self.after_loss.continues_above(self.last);
         self.groups.continues_alone();
-        self.cluster_time = self.cluster_time.take().map(|_| ClusterTime::default());
+        self.cluster_time = self.cluster_time.as_ref().map(ClusterTime::emptied);
         self.read_indexes = Default::default();
         self.readiness = Default::default();
         self.commit = Default::default();

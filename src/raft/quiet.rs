@@ -1,0 +1,62 @@
+//! Fewer heartbeats while the followers lack nothing.
+//!
+//! An election timeout spans many heartbeats, so that some may be lost. A heartbeat that every follower has answered was not
+//! lost, so the next one can wait for the *quiet interval*. The [announcement](super::announce) of a commit counts as one. While
+//! any follower owes an answer or lacks an entry, heartbeats have their configured interval.
+//!
+//! ```text
+//!   heartbeat ─ all answer ───────── heartbeat ─ (no answer) ─ heartbeat ─ heartbeat ─ all answer ───────── heartbeat
+//! ```
+//!
+//! Followers measure their timeouts from the last message, so this does not lengthen a failover.
+
+use std::collections::BTreeSet;
+
+use raft::StateRole;
+use serde::{Deserialize, Serialize};
+
+use super::log::Log;
+
+/// Longest quiet interval, in heartbeat intervals.
+const HEARTBEATS_MAX: usize = 3;
+/// Minimum number of quiet intervals in the shortest election timeout.
+const INTERVALS_PER_TIMEOUT: usize = 4;
+
+/// The leader's last round of heartbeats.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct HeartbeatRound {
+    /// Ticks since it began.
+    age: usize,
+    /// Followers that have answered a heartbeat since then.
+    answered: BTreeSet<u64>,
+}
+
+impl HeartbeatRound {
+    pub(super) fn note_tick(&mut self) {
+        self.age = self.age.saturating_add(1);
+    }
+
+    pub(super) fn note_answer(&mut self, from: u64) {
+        self.answered.insert(from);
+    }
+
+    /// Returns the number of ticks by which the next heartbeat of raft-rs is postponed.
+    pub(super) fn delay(&self, raft: &raft::Raft<Log>) -> usize {
+        if !self.is_quiet(raft) {
+            return 0;
+        }
+        let heartbeat = raft.heartbeat_timeout();
+        let interval = (raft.election_timeout() / INTERVALS_PER_TIMEOUT).min(heartbeat * HEARTBEATS_MAX);
+        interval.saturating_sub(self.age).saturating_sub(heartbeat.saturating_sub(raft.heartbeat_elapsed()))
+    }
+
+    fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
+        let lacks_nothing = |(node, progress): (&u64, &raft::Progress)| {
+            *node == raft.id
+                || self.answered.contains(node) && progress.committed_index == raft.raft_log.last_index()
+        };
+        raft.state == StateRole::Leader
+            && raft.pending_read_count() == 0
+            && raft.prs().iter().all(lacks_nothing)
+    }
+}
