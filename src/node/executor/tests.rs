@@ -37,6 +37,8 @@ struct Text {
     alarm: Option<Duration>,
     /// Time after which the alarm rings again.
     period: Option<Duration>,
+    /// Number of further calls that the alarm needs.
+    calls_left: u32,
 }
 
 impl StateMachine for Text {
@@ -49,6 +51,11 @@ impl StateMachine for Text {
             (b"poison", Binary::PanicsAtPoison) => panic!("division by zero"),
             (b"poison", Binary::FailsAtPoison) => return Err(ApplyError::new("division by zero")),
             (b"alarm", _) => self.alarm = Some(context.time + 30 * SECOND),
+            (b"overdue", _) => self.alarm = Some(Duration::ZERO),
+            (b"thousand", _) => {
+                self.alarm = Some(context.time);
+                self.calls_left = 999;
+            }
             (b"repeat", _) => {
                 self.alarm = Some(context.time);
                 self.period = Some(SECOND / 10);
@@ -68,7 +75,10 @@ impl StateMachine for Text {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.alarm = self.period.map(|period| context.time + period);
+        match self.calls_left.checked_sub(1) {
+            Some(left) => self.calls_left = left,
+            None => self.alarm = self.period.map(|period| context.time + period),
+        }
         self.text.push_str(&format!("rung at {}", context.index));
     }
 
@@ -365,10 +375,46 @@ fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
 
 #[test]
 fn a_timer_that_runs_longer_than_its_period_takes_turns_with_requests() {
+    assert_turns_after("repeat");
+}
+
+#[test]
+fn slow_timers_that_are_due_together_take_turns_with_requests() {
+    assert_turns_after("thousand");
+}
+
+#[test]
+fn fast_timers_that_are_due_together_share_their_rounds() {
+    let inline = Cluster::form((1..=3).map(|_| Text::default()).collect());
+    for mut cluster in [inline, offloaded(Binary::Correct, Limits::default())] {
+        let leader = cluster.leader();
+        send(&mut cluster, leader, command("thousand"));
+        cluster.pass(SECOND / 4);
+        for node in cluster.nodes.values() {
+            assert_eq!(node.state_machine().text.matches("rung").count(), 1000);
+            assert!(node.indexes().unwrap().last.value() < 1200);
+        }
+    }
+}
+
+#[test]
+fn single_overdue_timers_take_one_entry_each() {
+    let mut cluster = offloaded(Binary::Correct, Limits::default());
+    let leader = cluster.leader();
+    let before = cluster.nodes[&leader].indexes().unwrap().last.value();
+    for _ in 0..10 {
+        send(&mut cluster, leader, command("overdue"));
+        cluster.pass(SECOND / 20);
+    }
+    assert_eq!(cluster.nodes[&leader].indexes().unwrap().last.value(), before + 20);
+}
+
+/// Checks that requests are served between the slow timers that a command sets.
+fn assert_turns_after(first: &'static str) {
     let mut cluster = hanging();
     let leader = cluster.leader();
     let requests = [command("x"), Request::Query { query: Bytes::new() }];
-    for request in [command("repeat")].into_iter().chain(requests.into_iter().cycle().take(20)) {
+    for request in [command(first)].into_iter().chain(requests.into_iter().cycle().take(20)) {
         let sent = cluster.now;
         send(&mut cluster, leader, request);
         while cluster.replies.is_empty() {

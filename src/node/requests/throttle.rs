@@ -110,6 +110,11 @@ impl Throttle {
         self.held.front().is_none_or(|(since, ..)| *since > due_since) && self.majority_keeps_up(cx)
     }
 
+    /// Returns whether a database has room for one more timer after so many, beside the commands under way.
+    pub(in crate::node) fn has_room_after_timers(&self, cx: &Context, timers: u32) -> bool {
+        cx.database.admits_after(self.released_cost + u64::from(timers) * cx.database.cost(0))
+    }
+
     /// Takes a command that has waited too long, or any command if `is_final`.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_final: bool) -> Option<RequestId> {
         self.held.pop_front_if(|(since, ..)| is_final || *since + WAIT_MAX <= now).map(|(_, id, _)| id)

@@ -17,6 +17,8 @@ use crate::raft::{self, Content, Entry, Position, Raft};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK: usize = 256;
+/// Work for a timer, in entries. It spreads a burst over several steps if the state machine runs inline.
+const TIMER_WORK: usize = 64;
 
 impl<S: StateMachine> Node<S> {
     /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
@@ -171,7 +173,11 @@ impl<S: StateMachine> Node<S> {
                     self.halt(Halt::OtherRules(other));
                 }
             }
-            ControlEntry::Timer => state.comparison.note_timer(cx),
+            ControlEntry::Timer => {
+                cx.note_work(TIMER_WORK);
+                cx.database.note_command(0);
+                state.comparison.note_timer(cx);
+            }
             ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
             ControlEntry::Audit => {
                 if state.audits.note_audit(cx)

@@ -243,11 +243,11 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-/// Keeps the entries before the first timer, or else that timer alone. The commands before a slow timer are then answered
+/// Keeps the entries before the first timer, or else the timers at the start. The commands before a slow timer are then answered
 /// before it runs, and its time does not count as theirs.
 fn apart_from_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
-    if let Some(place) = entries.iter().position(|entry| entry.command().is_some_and(|it| is_timer(it))) {
-        entries.truncate(place.max(1));
-    }
+    let fires = |entry: &Entry| entry.command().is_some_and(|it| is_timer(it));
+    let begins_with_timer = entries.first().is_some_and(fires);
+    entries.truncate(entries.iter().take_while(|entry| fires(entry) == begins_with_timer).count());
     entries
 }

@@ -1,7 +1,8 @@
 //! (Ours) A slow or failing state machine costs its cluster as little as possible.
 //!
-//! A leader whose state machine is behind appends no further command, and no leader appends a timer before it has applied
-//! the previous one. A node that cannot restore a snapshot does not take the next one at once.
+//! A leader whose state machine is behind appends no further command, and no leader appends timers before it has applied
+//! the previous burst of them, or more than twice as many.
+//! A node that cannot restore a snapshot does not take the next one at once.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Event, Message, Node, Output};
 use rivven_cluster::raft::{self, Body, Entry, Position, Role};
-use rivven_cluster::session::{command_in, is_timer};
+use rivven_cluster::session::{ClusterTime, command_in, is_timer, time_in};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
@@ -33,13 +34,21 @@ struct Process {
     last: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
     appended: Option<LogIndex>,
-    /// The last timer that the node has written to its log.
-    timer: Option<Position>,
-    /// The timer before it, if the last one was written in this step.
-    previous_timer: Option<Position>,
+    /// The last timers that the node has written to its log.
+    burst: Option<Burst>,
+    /// The burst before them, if they were written in this step.
+    previous_burst: Option<Burst>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
     failed_at: Option<Instant>,
+}
+
+/// Timer entries with the same term and time.
+#[derive(Clone, Copy)]
+struct Burst {
+    last: Position,
+    time: Option<ClusterTime>,
+    entries: u64,
 }
 
 impl Machines {
@@ -71,7 +80,7 @@ impl Machines {
             process.appended = entries.iter().filter(is_new).find(is_command).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in batch.entries.iter().filter(|entry| entry.command().is_some_and(|it| is_timer(it))) {
-                process.previous_timer = process.timer.replace(entry.at);
+                process.note_timer(entry);
             }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
             process.has_failed_to_restore |= reason.contains(INJECTED);
@@ -107,17 +116,34 @@ impl Machines {
 }
 
 impl Process {
-    /// Checks that a leader has applied its previous timer if it has written another one in this step.
+    fn note_timer(&mut self, entry: &Entry) {
+        let (last, time) = (entry.at, entry.command().and_then(|content| time_in(content)));
+        match self.burst.as_mut().filter(|burst| (burst.last.term, burst.time) == (last.term, time)) {
+            Some(burst) => *burst = Burst { last, time, entries: burst.entries + 1 },
+            None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
+        }
+    }
+
+    /// Checks the timers that a leader has written in this step.
     fn judge_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
         let (Some(previous), Some(standing), Some(indexes)) =
-            (self.previous_timer.take(), machine.standing(), machine.indexes())
+            (self.previous_burst.take(), machine.standing(), machine.indexes())
         else {
             return Ok(());
         };
-        if standing.role == Role::Leader && previous.term == standing.term && previous.index > indexes.applied
-        {
+        if standing.role != Role::Leader || previous.last.term != standing.term {
+            return Ok(());
+        }
+        if let Some(burst) = self.burst.filter(|burst| burst.entries > 2 * previous.entries) {
             let what =
-                format!("node {node} appends a timer before it has applied the one at {}", previous.index);
+                format!("node {node} appends {} timers after a burst of {}", burst.entries, previous.entries);
+            return broken(Rule::Resources, what);
+        }
+        if previous.last.index > indexes.applied {
+            let what = format!(
+                "node {node} appends a timer before it has applied the one at {}",
+                previous.last.index
+            );
             return broken(Rule::Resources, what);
         }
         Ok(())

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// Number of alarms that ring in one call. The others need further calls.
 const AT_ONCE: usize = 2;
+/// One delay in this many sets a crowd of alarms in the same millisecond, for which a leader appends bursts of timers.
+const CROWD_EVERY: u128 = 8;
+const CROWD: u64 = 20;
 /// Number of commands, each a second after the last, that may find the same alarm overdue.
 const OVERTAKEN_MAX: u64 = 3;
 
@@ -28,7 +31,8 @@ pub(super) struct Alarms {
 impl Alarms {
     pub(super) fn set(&mut self, context: &Context, delay: Duration) {
         self.latest = context.time;
-        self.pending.insert(context.time + delay);
+        let count = if delay.as_millis() % CROWD_EVERY == 1 { CROWD } else { 1 };
+        self.pending.extend((0..count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
     }
 
     pub(super) fn next(&self) -> Option<Duration> {

@@ -4,26 +4,31 @@
 //! has no such entry, so the leader appends one when the next session is due to expire. It does the same at the
 //! [deadline](crate::StateMachine::next_deadline) of the state machine, which is called only at such an entry.
 //!
-//! A timer can run for longer than its period, and must not keep commands out. So one such entry is in the log at a time, and
-//! that of a timer waits behind the commands that the [throttle](crate::node::requests::throttle) held when it became due.
+//! A timer can run for longer than its period, and must not keep commands out. So one such entry, or one [burst] of them, is in
+//! the log at a time. Timers wait behind the commands that the [throttle](crate::node::requests::throttle) held when they
+//! became due.
 //!
 //! The time since the last entry exists only in memory, so a restart of all nodes loses it. The leader therefore also appends the
 //! time before it shuts down, and every [`CHECKPOINT_INTERVAL`] while a session, a timer or a join token depends on it.
+
+mod burst;
 
 use core::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::burst::Burst;
 use crate::application::kv::KeyValue;
 use crate::application::rules::Rules;
 use crate::base::id::LogIndex;
+use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, ControlEntry, TIMERS, seal_time};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::requests::throttle::Throttle;
-use crate::raft::{self, SoftState};
+use crate::raft::SoftState;
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
 const RESOLUTION: Duration = Duration::from_millis(1);
@@ -39,6 +44,8 @@ pub(in crate::node) struct LeaseTimer {
     resumes_at: Instant,
     /// Time since which a timer that is due waits for its turn.
     due_since: Option<Instant>,
+    /// The last timer entries of this term, while timers are left that were due at their time.
+    burst: Option<Burst>,
     /// Whether the state machine may have queries that use the time. The key-value store has none.
     has_queries: bool,
     /// Whether followers need an entry to know the time.
@@ -77,17 +84,26 @@ impl LeaseTimer {
         !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited)
     }
 
-    /// Throttle -> raft: appends the entry of a timer that is due, when it is its turn.
+    /// Throttle -> raft: appends the entries of the timers that are due, when it is their turn.
     pub(in crate::node) fn fire_in_turn(&mut self, cx: &mut Context, throttle: &Throttle) {
-        if self.due_since.take_if(|since| throttle.is_turn_of_timer(cx, *since)).is_some() && is_timer_due(cx)
+        // A later command may set a deadline in the past, which does not mean that the burst was too short.
+        self.burst.take_if(|burst| timer(cx).is_none_or(|next| next > burst.time));
+        if let Some(burst) = &mut self.burst {
+            burst.note_progress(cx);
+        }
+        if let Some(since) = self.due_since.take_if(|since| throttle.is_turn_of_timer(cx, *since))
+            && is_timer_due(cx)
         {
-            self.append(cx, ControlEntry::Timer.seal(cx.cluster_time()));
+            let burst = Burst::after(self.burst, cx, throttle, since);
+            self.burst = Some(burst);
+            self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entries);
         }
     }
 
-    fn append(&mut self, cx: &mut Context, entry: Bytes) {
+    fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) {
         let before = cx.last_index();
-        cx.handle_raft(raft::Input::Note(entry));
+        let raft = cx.raft.as_mut().expect("only a leader appends");
+        raft.append_notes(cx.now, entry, to_usize(count));
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > before;
         self.awaited = cx.last_index();
@@ -110,13 +126,14 @@ impl Part for LeaseTimer {
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
         self.awaited = cx.last_index();
         self.due_since = None;
+        self.burst = None;
         self.share_time(cx);
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
         let is_observed = self.has_queries && cx.metadata().feature_level() >= TIMERS;
         if cx.leads() && (is_observed || next_checkpoint(cx).is_some()) {
-            self.append(cx, seal_time(cx.cluster_time()));
+            self.append(cx, seal_time(cx.cluster_time()), 1);
         }
     }
 
@@ -128,7 +145,7 @@ impl Part for LeaseTimer {
         if self.due_since.is_none() && is_timer_due(cx) {
             self.due_since = Some(cx.now);
         } else {
-            self.append(cx, seal_time(cx.cluster_time()));
+            self.append(cx, seal_time(cx.cluster_time()), 1);
         }
     }
 }

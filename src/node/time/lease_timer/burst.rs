@@ -1,0 +1,61 @@
+//! The number of timer entries that a leader appends together.
+//!
+//! Each entry makes at most one call, and the state machine does not say how many calls are due. So the number doubles for as long
+//! as a burst leaves timers that were already due at its time. A surplus entry has no effect.
+//!
+//! Commands wait behind a burst. So it is no longer than the pace of the previous one allows, nor than a database
+//! has room for.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::LogIndex;
+use crate::base::primitives::saturating_u32;
+use crate::base::time::Instant;
+use crate::cluster_state::session::ClusterTime;
+use crate::node::context::Context;
+use crate::node::requests::throttle::Throttle;
+
+/// Maximum number of entries in a burst.
+const ENTRIES_MAX: u32 = 128;
+/// Time that applying a burst should take at most.
+const DURATION_MAX: Duration = Duration::from_millis(20);
+
+/// Consecutive timer entries with the same time.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Burst {
+    first: LogIndex,
+    pub(super) entries: u32,
+    pub(super) time: ClusterTime,
+    /// Time from which it could be applied.
+    began: Option<Instant>,
+}
+
+impl Burst {
+    /// Plans the next burst. The node has applied the `unfinished` one, if any, and found a timer due at `due_since`.
+    pub(super) fn after(
+        unfinished: Option<Burst>,
+        cx: &Context,
+        throttle: &Throttle,
+        due_since: Instant,
+    ) -> Burst {
+        let wanted = unfinished.map_or(1, |previous| previous.next_length(due_since));
+        let has_room = |before: &u32| throttle.has_room_after_timers(cx, *before);
+        let entries = 1 + (1..wanted).take_while(has_room).last().unwrap_or_default();
+        Burst { first: cx.last_index().next(), entries, time: cx.cluster_time(), began: None }
+    }
+
+    /// Starts the measurement once the first entry is committed and durable, so that it excludes the network and the disk.
+    pub(super) fn note_progress(&mut self, cx: &Context) {
+        if cx.indexes().is_some_and(|indexes| indexes.commit.min(indexes.persisted) >= self.first) {
+            self.began.get_or_insert(cx.now);
+        }
+    }
+
+    fn next_length(&self, ended: Instant) -> u32 {
+        let took = self.began.map_or(Duration::MAX, |began| ended.saturating_since(began));
+        let affordable = (DURATION_MAX * self.entries).as_nanos() / took.as_nanos().max(1);
+        saturating_u32(affordable).clamp(1, ENTRIES_MAX.min(2 * self.entries))
+    }
+}
