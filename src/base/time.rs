@@ -39,6 +39,15 @@ impl Instant {
     pub const fn saturating_since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns the time of the next run of periodic work that has run at this time.
+    ///
+    /// Periods are up to an eighth shorter until the runs fall on multiples of the interval. Different kinds of work then share
+    /// their wake-ups and their packets.
+    pub(crate) fn next_period(self, interval: Duration) -> Instant {
+        let phase = Duration::from_nanos(self.0.checked_rem(nanos(interval)).unwrap_or_default());
+        self + interval.saturating_sub(phase.min(interval / 8))
+    }
 }
 
 impl Add<Duration> for Instant {
@@ -111,6 +120,13 @@ mod tests {
         assert_eq!(end + Duration::from_secs(1), end);
         assert_eq!(Instant::ORIGIN - Duration::from_secs(1), Instant::ORIGIN);
         assert_eq!(Instant::ORIGIN.saturating_since(end), Duration::ZERO);
+    }
+
+    #[test]
+    fn periods_shrink_a_little_until_they_are_aligned() {
+        let next = |at: &Instant| Some(at.next_period(Duration::from_nanos(800)));
+        let runs = core::iter::successors(Some(Instant(250)), next).map(Instant::as_nanos);
+        assert_eq!(Vec::from_iter(runs.take(5)), [250, 950, 1650, 2400, 3200]);
     }
 
     #[test]

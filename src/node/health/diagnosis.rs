@@ -121,7 +121,7 @@ impl Diagnosis {
         ready: Result<(), NotReady>,
         others: impl Iterator<Item = Problem>,
     ) {
-        self.reviews_at = cx.now + cx.election_timeout();
+        self.reviews_at = cx.now.next_period(cx.election_timeout());
         if self.written_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
             self.writes[1..].fill(Duration::ZERO);
         }

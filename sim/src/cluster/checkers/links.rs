@@ -13,7 +13,7 @@ use super::{Rule, Verdict, broken};
 
 /// Number of writes that a greeting may wait for.
 const WRITES_MAX: u64 = 2;
-/// Number of heartbeats to the controller, at least 100 ms apart, within which a follower fetches.
+/// Number of heartbeats to the controller, about 100 ms apart or more, within which a follower fetches.
 const BEATS_MAX: u64 = 25;
 
 /// Remembers the connections of each node.

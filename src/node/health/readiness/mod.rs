@@ -96,7 +96,7 @@ impl Readiness {
         if cx.now <= probed + lag_max(cx) {
             self.caught_up = self.caught_up.max(Some(probed));
         }
-        self.probes_at = (probed + interval(cx)).max(cx.now);
+        self.probes_at = probed.next_period(interval(cx)).max(cx.now);
     }
 
     /// Checks that a node which has not halted is ready.

@@ -102,7 +102,7 @@ impl Leadership {
         measured: Fitness,
         queued: usize,
     ) {
-        self.reviews_at = cx.now + cx.config.timing.election_timeout.start;
+        self.reviews_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.forget_expired(cx.now);
         let own = if cx.now < self.probation.until && !cx.leads() {
             Fitness { last_delay: self.probation.delay, ..measured }

@@ -147,7 +147,7 @@ impl Part for Control {
         controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
-        self.reviews_at = Some(cx.now + controller.interval());
+        self.reviews_at = Some(cx.now.next_period(controller.interval()));
         if controller.wants_search() {
             self.search.get_or_insert(JobId::at(cx.now));
         }

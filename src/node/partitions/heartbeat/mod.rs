@@ -60,7 +60,7 @@ impl Part for HeartbeatTimer {
         let Some(partitioning) = &cx.config.partitioning else { return };
         let interval = partitioning.settings.beat_interval;
         if self.beats_at.is_some_and(|at| at <= cx.now) {
-            self.beats_at = Some(cx.now + interval);
+            self.beats_at = Some(cx.now.next_period(interval));
             self.is_urgent = true;
         }
     }

@@ -11,6 +11,8 @@ use crate::base::rng::Seed;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::Message;
+use crate::node::Unfitness;
+use crate::node::protocol::fitness::Fitness;
 use crate::node::tests::{config, elected, formed, hear, id, replies, settle};
 use crate::node::{
     Caller, Config, Durable, Event, Input, Limits, Node, Output, Partitioning, Rejection, Reply, Request,
@@ -333,7 +335,11 @@ fn leader_with(room: Room) -> Node<KeyValue> {
     let node = Node::start(config, Seed::new(1), durable, KeyValue::default(), Instant::ORIGIN).unwrap();
     let mut node = elected(node);
     commit(&mut node);
-    pass(&mut node, Duration::from_secs(2));
+    // Otherwise node 1 would try to transfer its leadership, and append nothing meanwhile.
+    for _ in 0..4 {
+        node.cx.note_fitness(id(2), Fitness { obstacle: Some(Unfitness::DiskFull), ..Fitness::default() });
+        pass(&mut node, Duration::from_millis(500));
+    }
     node
 }
 
