@@ -60,6 +60,7 @@ mod replay;
 mod room;
 mod salvage;
 mod scrub;
+mod scrub_ahead;
 mod scrub_state;
 mod snapshots;
 mod spares;
@@ -79,6 +80,7 @@ use self::index::Index;
 use self::logs::{LogRecord, LogWrites};
 use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
 use self::recovery::{Scope, lost};
+use self::scrub_ahead::ScrubAhead;
 use self::scrub_state::Scrub;
 use self::snapshots::{NamedSnapshots, SharedSnapshots, SnapshotFiles};
 use self::spares::{Preallocator, Spares};
@@ -144,6 +146,7 @@ pub struct SegmentStorage<F: Folder> {
     heads_cache: HeadsCache,
     mover: SegmentCompaction,
     scrub: Scrub,
+    scrub_ahead: ScrubAhead<F>,
     /// Open file of the full segment that was read last, with its number.
     reader: Option<(u64, F::File)>,
     /// Buffer for the next record, kept to reuse its memory.
@@ -241,6 +244,7 @@ impl<F: Folder> SegmentStorage<F> {
         let State { boot, standing, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
         let mut storage = SegmentStorage {
+            scrub_ahead: ScrubAhead::new(folder.share()),
             supply: Preallocator::new(folder.share()),
             checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
             folder,

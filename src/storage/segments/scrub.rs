@@ -1,6 +1,6 @@
 //! The store's part of the [scrub and the repair](crate::partition::upkeep).
 //!
-//! A step of the scrub reads one segment, and a piece of the snapshot. A pass begins at a random segment, so that a node which
+//! A step of the scrub verifies one segment, and a piece of the snapshot. A pass begins at a random segment, so that a node which
 //! restarts often still reads all of them. Segments in which a read has failed come first.
 //!
 //! | damage | remedy |
@@ -43,11 +43,15 @@ impl<F: Folder> SegmentStorage<F> {
             next
         });
         let segment = number.and_then(|number| self.segment(number));
+        // A read may have found damage since the job has passed it.
+        let ahead = number.and_then(|number| {
+            self.scrub_ahead.take(number).filter(|_| !self.scrub.suspected.contains(&number))
+        });
         if let Some(gap) = segment.filter(Full::is_gap) {
             self.verify_gap(gap.number)?;
         } else if let Some(full) = segment {
             found.bytes += full.length;
-            match scan(&self.folder, self.owner, &full) {
+            match ahead.map_or_else(|| scan(&self.folder, self.owner, &full), Ok) {
                 Ok(heads) => found.damaged = self.examine(&full, &heads)?,
                 Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
             }
@@ -64,7 +68,16 @@ impl<F: Folder> SegmentStorage<F> {
         found.has_suspects = !self.scrub.suspects.is_empty();
         found.wants_snapshot =
             self.scrub.holes.keys().next_back().is_some_and(|last| self.needs_snapshot(*last));
+        self.verify_ahead();
         Ok(found)
+    }
+
+    /// Starts to verify the segment of the next step, unless it can still change.
+    fn verify_ahead(&mut self) {
+        let next = self.scrub.pass.front().filter(|number| **number < self.current.segment.number);
+        if let Some(full) = next.and_then(|number| self.segment(*number)).filter(|full| !full.is_gap()) {
+            self.scrub_ahead.begin(self.owner, full);
+        }
     }
 
     fn next_of_pass(&mut self) -> Option<u64> {

@@ -92,11 +92,14 @@ impl<F: Folder> SnapshotFiles<F> {
             let Some(length) = file.length()?.checked_sub(to_u64(HEADER_BYTES)) else {
                 return Ok(Some(false));
             };
-            let mut piece = vec![0; to_usize(length.saturating_sub(check.read).min(CHECKED_BYTES))];
-            file.read(to_u64(HEADER_BYTES) + check.read, &mut piece)?;
-            check.hasher.update(&piece);
-            check.read += to_u64(piece.len());
-            found.bytes += to_u64(piece.len());
+            let (end, mut buffer) = (length.min(check.read + CHECKED_BYTES), Vec::new());
+            while check.read < end {
+                buffer.resize(to_usize(end - check.read).min(PIECE_BYTES), 0);
+                file.read(to_u64(HEADER_BYTES) + check.read, &mut buffer)?;
+                check.hasher.update(&buffer);
+                check.read += to_u64(buffer.len());
+                found.bytes += to_u64(buffer.len());
+            }
             if check.read < length {
                 found.remaining_bytes += length - check.read;
                 return Ok(None);
