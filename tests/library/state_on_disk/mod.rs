@@ -7,6 +7,7 @@ mod space;
 mod store;
 mod survivors;
 mod typed;
+mod unwritten;
 mod voters;
 
 use std::path::PathBuf;

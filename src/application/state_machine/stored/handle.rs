@@ -245,7 +245,7 @@ impl Engine {
     /// Commits the open transaction, releases what is no longer needed, and measures the space.
     fn tidy(&mut self) -> DatabaseResult<()> {
         self.space.release_ballast();
-        self.commit(false)?;
+        self.commit(self.space.needs_sync())?;
         let has_dropped = self.drop_costly_readers();
         // A database that has not been checked may belong to another cluster.
         let trimmed = if self.is_usable { self.trim()? } else { Vec::new() };
