@@ -122,6 +122,9 @@ pub struct Options {
     /// --clients limits the operations in flight [default: 1000].
     #[arg(long, value_name = "OPS", conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "against"], value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
+    /// Let each client pause before each operation, outside of the measured latency.
+    #[arg(long, value_name = "MILLISECONDS", conflicts_with_all = ["rate", "counts"], value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    pause_ms: Option<u64>,
     /// Count the nodes' instructions, allocations, system calls, context switches, datagrams and page faults per operation.
     ///
     /// The first two need Valgrind. The others need perf, and the permission to use tracepoints. With --against, both builds
@@ -142,16 +145,20 @@ struct Timing {
 
 impl Options {
     fn timing(&self) -> Timing {
-        let [warm_up, measured] = [self.warm_up, self.seconds].map(|seconds| match self.rate {
-            Some(per_second) => Plan::Rate { per_second, seconds },
-            None => Plan::For(Duration::from_secs(seconds)),
+        let [warm_up, measured] = [self.warm_up, self.seconds].map(|seconds| {
+            let duration = Duration::from_secs(seconds);
+            match (self.rate, self.pause_ms.map(Duration::from_millis)) {
+                (Some(per_second), _) => Plan::Rate { per_second, seconds },
+                (None, Some(pause)) => Plan::Paused { duration, pause },
+                (None, None) => Plan::For(duration),
+            }
         });
         Timing { warm_up, measured }
     }
 
     /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
     fn allows_consumers(&self) -> bool {
-        !self.counts && self.rate.is_none()
+        !self.counts && self.rate.is_none() && self.pause_ms.is_none()
     }
 
     /// Returns the work and the number of callers of each row.
@@ -191,7 +198,8 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     }
     if options.op == Some(Operation::Consume) && !options.allows_consumers() {
         return Err(Failure(
-            "--rate and --counts do not support --op consume; use write, read or produce".to_owned(),
+            "--pause-ms, --rate and --counts do not support --op consume; use write, read or produce"
+                .to_owned(),
         ));
     }
     if cfg!(debug_assertions) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::output::Failure;
 
@@ -22,6 +22,8 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 pub enum Plan {
     /// A closed loop for this time.
     For(Duration),
+    /// A closed loop in which each caller pauses before each request.
+    Paused { duration: Duration, pause: Duration },
     /// A closed loop of this many requests.
     Requests(u64),
     /// This many requests per second, for this many seconds.
@@ -55,6 +57,11 @@ impl Pace {
     pub async fn next(&self, now: Instant) -> Result<Option<Instant>, Failure> {
         match self.plan {
             Plan::For(duration) => Ok((now < self.began + duration).then_some(now)),
+            Plan::Paused { duration, pause } => {
+                let end = self.began + duration;
+                sleep_until(end.min(now + pause)).await;
+                Ok((now + pause < end).then(Instant::now))
+            }
             Plan::Requests(count) => Ok((self.take() < count).then_some(now)),
             Plan::Rate { per_second, seconds } => {
                 if let Ok(permit) = self.due.acquire().await {
@@ -111,6 +118,17 @@ mod tests {
             times.push((intended - pace.began).as_millis());
         }
         assert_eq!(times, [250, 500, 750, 1000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_is_no_part_of_the_latency() {
+        let pace =
+            Pace::start(Plan::Paused { duration: Duration::from_secs(1), pause: Duration::from_millis(300) });
+        let mut times = Vec::new();
+        while let Some(began) = pace.next(Instant::now()).await.unwrap() {
+            times.push((began - pace.began).as_millis());
+        }
+        assert_eq!((times, pace.began.elapsed().as_millis()), (vec![300, 600, 900], 1000));
     }
 
     #[tokio::test]
