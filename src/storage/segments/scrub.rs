@@ -44,14 +44,16 @@ impl<F: Folder> SegmentStorage<F> {
         });
         let segment = number.and_then(|number| self.segment(number));
         // A read may have found damage since the job has passed it.
-        let ahead = number.and_then(|number| {
-            self.scrub_ahead.take(number).filter(|_| !self.scrub.suspected.contains(&number))
+        let is_intact = number.is_some_and(|number| {
+            self.scrub_ahead.finds_intact(number) && !self.scrub.suspected.contains(&number)
         });
         if let Some(gap) = segment.filter(Full::is_gap) {
             self.verify_gap(gap.number)?;
+        } else if let Some(full) = segment.filter(|_| is_intact) {
+            found.bytes += full.length;
         } else if let Some(full) = segment {
             found.bytes += full.length;
-            match ahead.map_or_else(|| scan(&self.folder, self.owner, &full), Ok) {
+            match scan(&self.folder, self.owner, &full) {
                 Ok(heads) => found.damaged = self.examine(&full, &heads)?,
                 Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
             }

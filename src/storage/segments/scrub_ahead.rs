@@ -1,6 +1,7 @@
 //! Reads the next segment of a [scrub](super::scrub) pass in the background, during the pause before its step.
 //!
-//! Writes wait for a step, and reading a segment takes as long as dozens of them. A step without a result reads its segment itself.
+//! Writes wait for a step, and reading a segment takes as long as dozens of them. So a step skips a segment that the job has
+//! found intact. It reads any other one again, because it must not act on an old finding while the disk is failing.
 
 use std::sync::mpsc;
 
@@ -13,7 +14,7 @@ use crate::storage::folder::Folder;
 pub(super) struct ScrubAhead<F: Folder> {
     folder: F,
     /// The number of the segment, and a channel that closes when the job has released the directory.
-    job: Option<(u64, mpsc::Receiver<Heads>)>,
+    job: Option<(u64, mpsc::Receiver<bool>)>,
 }
 
 impl<F: Folder> ScrubAhead<F> {
@@ -32,26 +33,28 @@ impl<F: Folder> ScrubAhead<F> {
         self.folder.run(Box::new(move || {
             let heads = scan(&folder, owner, &full);
             drop(folder);
-            if let Ok(heads) = heads {
-                let _ = result.send(heads);
-            }
+            let _ = result.send(heads.is_ok_and(|heads| is_intact(&heads)));
         }));
     }
 
-    /// Waits for what the job finds in a segment, if it reads that one.
-    pub(super) fn take(&mut self, segment: u64) -> Option<Heads> {
-        self.has(segment).then(|| self.finish())?
+    /// Returns whether the job finds a segment intact. Waits for it if it reads that one.
+    pub(super) fn finds_intact(&mut self, segment: u64) -> bool {
+        self.has(segment) && self.finish() == Some(true)
     }
 
     fn has(&self, segment: u64) -> bool {
         self.job.as_ref().is_some_and(|(number, _)| *number == segment)
     }
 
-    fn finish(&mut self) -> Option<Heads> {
+    fn finish(&mut self) -> Option<bool> {
         let (_, job) = self.job.take()?;
         self.folder.wait_for_jobs();
         job.recv().ok()
     }
+}
+
+fn is_intact(heads: &Heads) -> bool {
+    heads.corrections.is_empty() && !heads.has_damage && !heads.has_placeholders
 }
 
 /// Releases the directory, so that it can be opened again at once.
