@@ -218,6 +218,8 @@ fn heartbeat_is_not_postponed_while_an_entry_or_a_read_waits() {
 fn announcement_follows_its_commit_and_replaces_a_heartbeat() {
     let mut raft = leader();
     replicate(&mut raft);
+    // raft-rs broadcasts each commit itself until the inherited entries are applied.
+    raft.handle(raft.now, Input::Applied(raft.indexes().commit));
     raft.handle_timeout(raft.now + TICK);
     for _ in 0..8 {
         raft.handle(raft.now, Input::Note("command".into()));
