@@ -13,7 +13,7 @@ use quinn::{AsyncUdpSocket, VarInt};
 use tokio::time::{Instant, timeout_at};
 
 use super::expectations::Expectations;
-use super::node_connection::{Dialer, Slot, Traffic};
+use super::node_connection::{Dialer, FailedDial, NodeConnection, Slot, Traffic};
 use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, PeerName};
@@ -43,8 +43,8 @@ pub(super) struct Connections {
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
     node_connections: Mutex<BTreeMap<PeerName, Arc<Slot>>>,
-    /// Reason of the last failed dial of each address that was not reached since.
-    failures: Arc<Mutex<BTreeMap<PeerName, String>>>,
+    /// The last failed dial of each address that was not reached since. Unlike its slot, it can be read during the next dial.
+    failures: Arc<Mutex<BTreeMap<PeerName, FailedDial>>>,
 }
 
 impl Connections {
@@ -145,9 +145,8 @@ impl Connections {
         let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
         let (began, generation) = (Instant::now(), self.generation.get());
         let unconnected = |_| Failure::NotSent(self.why_unconnected(address));
-        let refusal =
-            timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.refusal(generation, began);
-        if let Some((dials_at, refusal)) = refusal {
+        let failure = timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.failure();
+        if let Some((dials_at, refusal)) = failure.and_then(|it| it.refusal(generation, began)) {
             self.check_current(generation).await?;
             let renewed = self.generation.wait_for(|current| (current != generation).then_some(()));
             if timeout_at(dials_at.min(deadline), renewed).await.is_err() && dials_at >= deadline {
@@ -168,7 +167,8 @@ impl Connections {
     pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
         let (now, generation) = (Instant::now(), self.generation.get());
         let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
-            let (dials_at, error) = slot.try_lock().ok()?.refusal(generation, now)?;
+            let failure = slot.try_lock().map_or_else(|_| self.last_failure(address), |slot| slot.failure());
+            let (dials_at, error) = failure?.refusal(generation, now)?;
             (now < dials_at + REFUSAL_GRACE).then(|| (address.clone(), error.reason))
         };
         let refusals: BTreeMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
@@ -215,8 +215,11 @@ impl Connections {
 
     /// Returns why there is no connection to this address yet.
     fn why_unconnected(&self, address: &PeerName) -> String {
-        let failures = lock(&self.failures);
-        failures.get(address).cloned().unwrap_or_else(|| "it does not answer".to_owned())
+        self.last_failure(address).map_or_else(|| "it does not answer".to_owned(), |it| it.error.reason)
+    }
+
+    fn last_failure(&self, address: &PeerName) -> Option<FailedDial> {
+        lock(&self.failures).get(address).cloned()
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
@@ -232,9 +235,11 @@ impl Connections {
             return node_connection.stream_for(traffic, request_stream).await;
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
-        if let Some((_, error)) = node_connection.failure(self.generation.get()).filter(|(at, _)| *at > began)
+        if let Some(failure) = node_connection.failure()
+            && failure.generation == self.generation.get()
+            && failure.ended > began
         {
-            return Err(error.into());
+            return Err(failure.error.into());
         }
         let dialer = Dialer {
             endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?,
@@ -243,12 +248,14 @@ impl Connections {
             expectations: lock(&self.expectations).clone(),
         };
         let (failures, address) = (Arc::clone(&self.failures), address.clone());
+        let publish = move |node_connection: &NodeConnection| match node_connection.failure() {
+            Some(failure) => lock(&failures).insert(address.clone(), failure),
+            None => lock(&failures).remove(&address),
+        };
+        publish(&node_connection);
         let connecting = tokio::spawn(async move {
             let dialed = dialer.dial(&mut node_connection).await;
-            match &dialed {
-                Ok(_) => lock(&failures).remove(&address),
-                Err(error) => lock(&failures).insert(address, error.reason.clone()),
-            };
+            publish(&node_connection);
             node_connection.stream_for(traffic, dialed?).await
         });
         connecting.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))

@@ -66,17 +66,29 @@ struct LastDial {
     error: Option<DialError>,
 }
 
-impl NodeConnection {
-    /// Returns when and why the last dial has failed, if it used this generation of the certificate.
-    pub(super) fn failure(&self, generation: u64) -> Option<(Instant, DialError)> {
-        let last = self.last_dial.as_ref().filter(|last| last.generation == generation)?;
-        Some((last.ended, last.error.clone().or_else(|| self.request_stream.as_ref()?.refusal())?))
-    }
+/// A dial that has failed, or whose connection the node has refused since.
+#[derive(Clone)]
+pub(super) struct FailedDial {
+    pub(super) ended: Instant,
+    /// Generation of the client's certificate.
+    pub(super) generation: u64,
+    pub(super) error: DialError,
+}
 
+impl FailedDial {
     /// Returns the earliest time of the next dial and the reason, if the node has refused this generation before a time.
-    pub(super) fn refusal(&self, generation: u64, before: Instant) -> Option<(Instant, DialError)> {
-        let (at, error) = self.failure(generation).filter(|(at, error)| error.is_refused && *at <= before)?;
-        Some((at + REFUSED_PAUSE, error))
+    pub(super) fn refusal(self, generation: u64, before: Instant) -> Option<(Instant, DialError)> {
+        let is_refused = self.error.is_refused && self.generation == generation && self.ended <= before;
+        is_refused.then_some((self.ended + REFUSED_PAUSE, self.error))
+    }
+}
+
+impl NodeConnection {
+    /// Returns the last dial if it has failed.
+    pub(super) fn failure(&self) -> Option<FailedDial> {
+        let LastDial { ended, generation, error } = self.last_dial.as_ref()?;
+        let error = error.clone().or_else(|| self.request_stream.as_ref()?.refusal())?;
+        Some(FailedDial { ended: *ended, generation: *generation, error })
     }
 
     /// Returns a stream of the connection of `first` for this traffic.
@@ -136,7 +148,9 @@ impl Dialer {
         slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
         let generation = self.endpoint.generation.get();
-        let (node, stream) = self.connect(false).await.inspect_err(|error| {
+        // A refusal stands until the node has answered a request.
+        let was_refused = slot.failure().is_some_and(|failure| failure.error.is_refused);
+        let (node, stream) = self.connect(was_refused).await.inspect_err(|error| {
             slot.last_dial = Some(LastDial { ended: Instant::now(), generation, error: Some(error.clone()) });
         })?;
         self.install(slot, node, stream.clone());
@@ -172,7 +186,7 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self, is_successor: bool) -> Result<(NodeId, RequestStream), DialError> {
+    async fn connect(&self, awaits_answer: bool) -> Result<(NodeId, RequestStream), DialError> {
         let Dialer { endpoint, address, cluster, expectations } = self;
         let generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster).await?;
@@ -188,7 +202,7 @@ impl Dialer {
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
         let stream = RequestStream::open(connection, trusted, generation).await?;
         // A node can still refuse a connection whose handshake has completed on this side.
-        if is_successor || expectations.lineage.is_some() {
+        if awaits_answer || expectations.lineage.is_some() {
             expectations.check(&stream).await?;
         }
         Ok((node, stream))

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rivven_cluster::access::{DenialKind, Revocation};
 use rivven_cluster::kv::Range;
 use rivven_cluster::node::Caller;
-use rivven_cluster::quic::{Client, ClientError, Credentials};
-use rivven_cluster::testing::TestCluster;
+use rivven_cluster::quic::{Client, ClientConfig, ClientError, Credentials, Environment};
+use rivven_cluster::testing::{Cable, TestCluster};
 use tokio::time::Instant;
 
 use crate::quic::harness::{authority, builder, client_of, issue, poll, prepare, start};
@@ -38,6 +38,26 @@ async fn a_client_with_an_expired_certificate_fails_at_once() {
     let error = client(&cluster, &expired).put("key", "value").await.expect_err("it has expired");
     assert_eq!(error.denial(), Some(DenialKind::Expired), "{error}");
     assert!(began.elapsed() < PATIENCE, "it does not ask again and again");
+}
+
+#[tokio::test]
+async fn refusal_counts_during_the_next_dial_until_it_is_outdated() {
+    let (cluster, folder) = (start(builder(1)).await, tempfile::tempdir().expect("a folder"));
+    let (certificate, key) = issue_expired(cluster.authority(), folder.path());
+    let expired = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("it is one");
+    let cable = Cable::default();
+    let environment = cable.attach(Environment::for_client().expect("a socket"));
+    let config = ClientConfig { addresses: vec![cluster.address(1)], timeout: PATIENCE };
+    let client = Client::open(&environment, &expired, config).expect("a client");
+    let denial =
+        async |timeout| client.with_timeout(timeout).get("key").await.expect_err("no access").denial();
+    assert_eq!(denial(PATIENCE * 10).await, Some(DenialKind::Expired));
+
+    // The next dial begins after a second, and gets no answer.
+    tokio::time::pause();
+    cable.set_cut(true);
+    assert_eq!(denial(Duration::from_millis(1100)).await, Some(DenialKind::Expired));
+    assert_eq!(denial(PATIENCE).await, None);
 }
 
 #[tokio::test]
