@@ -175,6 +175,7 @@ mod tests {
             client_cpu_s_per_op: 0.0,
             fdatasync_per_op: 0.0,
             snapshots: 0,
+            pause_ms: None,
             offered_ops_s: None,
             against: None,
         };

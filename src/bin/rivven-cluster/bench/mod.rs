@@ -202,6 +202,11 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
                 .to_owned(),
         ));
     }
+    if options.pause_ms.is_some_and(|pause| pause >= options.seconds * 1000) {
+        return Err(Failure(
+            "the pause leaves no time to measure; lower --pause-ms or raise --seconds".to_owned(),
+        ));
+    }
     if cfg!(debug_assertions) {
         eprintln!("{}", crate::output::DEBUG_BUILD);
     }
@@ -347,6 +352,11 @@ async fn measure_row(
         client_cpu_s_per_op: (after.1 - before.1) / count,
         fdatasync_per_op: report::in_float(after.2.syncs - before.2.syncs) / count,
         snapshots: after.2.snapshots - before.2.snapshots,
+        pause_ms: if let Plan::Paused { pause, .. } = timing.measured {
+            Some(pause.as_millis())
+        } else {
+            None
+        },
         offered_ops_s: if let Plan::Rate { per_second, .. } = timing.measured {
             Some(per_second)
         } else {
@@ -389,6 +399,12 @@ mod tests {
     fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
         let arguments = [&["bench"][..], arguments].concat();
         Arguments::try_parse_from(arguments).map(|arguments| arguments.options)
+    }
+
+    #[tokio::test]
+    async fn pause_must_be_shorter_than_the_measurement() {
+        let error = bench(&parse(&["--pause-ms", "1000", "--seconds", "1"]).unwrap()).await.unwrap_err();
+        assert!(error.0.contains("raise --seconds"), "{error}");
     }
 
     #[test]

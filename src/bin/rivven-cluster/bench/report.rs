@@ -32,6 +32,9 @@ pub struct Row {
     pub fdatasync_per_op: f64,
     /// Number of snapshots that the three nodes built during the measurement.
     pub snapshots: u64,
+    /// The value of `--pause-ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u128>,
     /// The value of `--rate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_ops_s: Option<u32>,
