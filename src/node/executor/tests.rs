@@ -409,6 +409,30 @@ fn single_overdue_timers_take_one_entry_each() {
     assert_eq!(cluster.nodes[&leader].indexes().unwrap().last.value(), before + 20);
 }
 
+#[test]
+fn timer_under_way_counts_against_the_window_of_a_database() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    let last = |cluster: &Cluster<Text>| cluster.nodes[&leader].indexes().unwrap().last.value();
+    let before = last(&cluster);
+    send(&mut cluster, leader, command("alarm"));
+    cluster.settle();
+    while cluster.nodes[&leader].state.lease_timer.timers_under_way(&cluster.nodes[&leader].cx) == 0 {
+        assert!(last(&cluster) < before + 100, "the alarm does not ring");
+        execute(&mut cluster, &[1, 2, 3]);
+        cluster.pass(SECOND / 20);
+    }
+    let timer = last(&cluster);
+    for (calls, appended) in [(1, 0), (2, 1)] {
+        let database = &mut cluster.nodes.get_mut(&leader).unwrap().cx.database;
+        database.resources.reserve = 1 << 20;
+        database.resources.window = Some(calls * database.cost(0));
+        send(&mut cluster, leader, command("x"));
+        cluster.pass(SECOND / 100);
+        assert_eq!(last(&cluster), timer + appended);
+    }
+}
+
 /// Checks that requests are served between the slow timers that a command sets.
 fn assert_turns_after(first: &'static str) {
     let mut cluster = hanging();

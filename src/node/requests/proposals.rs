@@ -72,13 +72,19 @@ impl Proposals {
     }
 
     /// Throttle -> queue: passes on the commands that the state machines have time for, and rejects those that are late.
-    pub(in crate::node) fn release_held(&mut self, cx: &mut Context, is_behind: bool, is_leaving: bool) {
+    pub(in crate::node) fn release_held(
+        &mut self,
+        cx: &mut Context,
+        timers: u32,
+        is_behind: bool,
+        is_leaving: bool,
+    ) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         // The commands that wait when the disks become full have not been checked. Their clients retry.
         let is_full = cx.databases_are_full();
         let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
         self.reject_held(cx, &rejection, is_leaving || has_filled);
-        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx) {
+        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers) {
             self.queued.push(cx.now, id, submitted);
         }
     }

@@ -92,11 +92,11 @@ impl Throttle {
             || voters.iter().filter(|node| self.is_behind(cx, **node)).count() * 2 < voters.len()
     }
 
-    /// Takes the next command, if the window has room for it.
-    pub(super) fn release(&mut self, cx: &Context) -> Option<(RequestId, Submitted)> {
+    /// Takes the next command, if the window has room for it beside the `timers` under way.
+    pub(super) fn release(&mut self, cx: &Context, timers: u32) -> Option<(RequestId, Submitted)> {
         let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
         let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
-        let is_open = is_open && cx.database.admits_after(self.released_cost);
+        let is_open = is_open && self.has_room_after_timers(cx, timers);
         let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
         let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
@@ -110,7 +110,7 @@ impl Throttle {
         self.held.front().is_none_or(|(since, ..)| *since > due_since) && self.majority_keeps_up(cx)
     }
 
-    /// Returns whether a database has room for one more timer after so many, beside the commands under way.
+    /// Returns whether a database has room for one more call after so many timers, beside the commands under way.
     pub(in crate::node) fn has_room_after_timers(&self, cx: &Context, timers: u32) -> bool {
         cx.database.admits_after(self.released_cost + u64::from(timers) * cx.database.cost(0))
     }

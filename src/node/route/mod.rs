@@ -38,7 +38,8 @@ impl<S: StateMachine> Node<S> {
         self.install_restored();
         let (is_behind, is_leaving) =
             (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
-        self.state.proposals.release_held(&mut self.cx, is_behind, is_leaving);
+        let timers = self.state.lease_timer.timers_under_way(&self.cx);
+        self.state.proposals.release_held(&mut self.cx, timers, is_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Command(command))
         };

@@ -53,6 +53,12 @@ impl Burst {
         }
     }
 
+    /// Returns the number of entries that the node has yet to apply.
+    pub(super) fn unapplied(&self, cx: &Context) -> u32 {
+        let applied = cx.applied.next().value().saturating_sub(self.first.value());
+        self.entries.saturating_sub(saturating_u32(applied))
+    }
+
     fn next_length(&self, ended: Instant) -> u32 {
         let took = self.began.map_or(Duration::MAX, |began| ended.saturating_since(began));
         let affordable = (DURATION_MAX * self.entries).as_nanos() / took.as_nanos().max(1);

@@ -84,6 +84,11 @@ impl LeaseTimer {
         !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited)
     }
 
+    /// Returns the number of timer entries that this leader has appended, and that may still make a call.
+    pub(in crate::node) fn timers_under_way(&self, cx: &Context) -> u32 {
+        self.burst.map_or(0, |burst| burst.unapplied(cx))
+    }
+
     /// Throttle -> raft: appends the entries of the timers that are due, when it is their turn.
     pub(in crate::node) fn fire_in_turn(&mut self, cx: &mut Context, throttle: &Throttle) {
         // A later command may set a deadline in the past, which does not mean that the burst was too short.
@@ -95,8 +100,9 @@ impl LeaseTimer {
             && is_timer_due(cx)
         {
             let burst = Burst::after(self.burst, cx, throttle, since);
-            self.burst = Some(burst);
+            let before = cx.last_index();
             self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entries);
+            self.burst = (cx.last_index() > before).then_some(burst);
         }
     }
 
