@@ -425,6 +425,7 @@ where
         let mut timer = Timer::new();
         while catch_panic(|| self.drain())??.is_continue() {
             let Some(deadline) = self.node.deadline() else { break };
+            let wakes_at = (deadline > self.observed_at).then(|| self.clock.wake_at(deadline));
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
@@ -434,7 +435,7 @@ where
                     self.receive(inbound)?;
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
-                () = timer.wait_until(self.clock.wake_at(deadline)) => {}
+                () = timer.wait(wakes_at) => {}
             }
             self.fire_due(self.clock.now())?;
         }

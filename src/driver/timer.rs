@@ -6,6 +6,7 @@
 
 use core::pin::Pin;
 
+use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 pub(super) struct Timer(Pin<Box<Sleep>>);
@@ -16,7 +17,10 @@ impl Timer {
     }
 
     /// Waits until `deadline`. This is cancel safe.
-    pub(super) async fn wait_until(&mut self, deadline: Instant) {
+    ///
+    /// Without one, it only lets the other tasks run. A deadline that has just passed would wait for tokio's next millisecond.
+    pub(super) async fn wait(&mut self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else { return yield_now().await };
         if self.0.deadline() < deadline {
             self.0.as_mut().await;
         }
@@ -36,11 +40,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn step_that_is_due_waits_only_for_the_other_tasks() {
+        tokio::time::advance(Duration::from_micros(1500)).await;
+        let (began, other) = (Instant::now(), tokio::spawn(async {}));
+        Timer::new().wait(None).await;
+        assert!(other.is_finished() && began.elapsed().is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn timer_fires_at_its_last_deadline() {
         for abandoned in [2, 5, 9].map(Duration::from_secs) {
             let (mut timer, began) = (Timer::new(), Instant::now());
-            timeout(Duration::from_secs(1), timer.wait_until(began + abandoned)).await.unwrap_err();
-            timer.wait_until(began + Duration::from_secs(5)).await;
+            timeout(Duration::from_secs(1), timer.wait(Some(began + abandoned))).await.unwrap_err();
+            timer.wait(Some(began + Duration::from_secs(5))).await;
             assert_eq!(began.elapsed(), Duration::from_secs(5));
         }
     }

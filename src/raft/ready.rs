@@ -36,6 +36,8 @@ pub(super) const COMMITTED_BYTES_AT_ONCE: u64 = 16 * 1024;
 /// Maximum work for committed entries in one step, unless the last one exceeds it. Each entry counts as 1, and its
 /// changes are [added](Raft::note_work).
 const WORK_PER_STEP: usize = 2048;
+/// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
+const ENTRIES_AT_ONCE: usize = 128;
 
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
@@ -110,7 +112,8 @@ impl Raft {
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn commit_next(&mut self) {
-        let count = self.committed.len().min(Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work);
+        let room = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work;
+        let count = self.committed.len().min(room).min(ENTRIES_AT_ONCE);
         self.work += count;
         self.outputs.push_back(Output::Commit(self.committed.drain(..count).collect()));
     }

@@ -17,8 +17,8 @@ use crate::raft::{self, Content, Entry, Position, Raft};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK: usize = 256;
-/// Work for a timer, in entries. It spreads a burst over several steps if the state machine runs inline.
-const TIMER_WORK: usize = 64;
+/// [Effort](effort) of a timer that runs inline: a millisecond.
+const TIMER_EFFORT: u64 = 10_000;
 
 impl<S: StateMachine> Node<S> {
     /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
@@ -174,7 +174,11 @@ impl<S: StateMachine> Node<S> {
                 }
             }
             ControlEntry::Timer => {
-                cx.note_work(TIMER_WORK);
+                if !cx.is_offloaded {
+                    effort::spend(TIMER_EFFORT);
+                    // Any call of a burst may be slow, so each one ends its step.
+                    cx.note_work(usize::MAX);
+                }
                 cx.database.note_command(0);
                 state.comparison.note_timer(cx);
             }
