@@ -132,6 +132,10 @@ fn join_verifies_its_address_can_be_corrected_and_cancelled_and_inherits_setting
     let text = fs::read_to_string(&path).expect("a file");
     fs::write(path, text + "  limits:\n    command_bytes_max: 2097152\n").expect("a writable folder");
     first.launch(&["run"]);
+    // The timeout below has room for the probe of the address, but not for an election before it.
+    until("the first token is recorded", || {
+        first.exec("token list --json").ok().filter(|listed| listed.contains("uses_left"))
+    });
 
     let mut second = lab.host(2, 12);
     let refusal =
