@@ -58,7 +58,7 @@ impl Controller {
     /// replicas a node has.
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
         let settles_after = self.settings.beat_interval.saturating_mul(SETTLES_AFTER);
-        // A draining node takes over no leadership, but a reassignment to it must end before its replica can move on.
+        // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
         let is_draining = |node: NodeId| metadata.node(node).is_some_and(|record| record.is_draining);
         let is_due = |(node, watch): &(&NodeId, &Watch)| {
             let is_back = watch.active_for(now).is_some_and(|active| active >= settles_after)
@@ -113,6 +113,8 @@ impl Controller {
     }
 
     /// Returns the first replica that can take over from an unfit leader.
+    ///
+    /// A draining node is the last choice. It must hand the leadership over again, but it serves records until then.
     fn successor(
         &self,
         now: Instant,
@@ -125,7 +127,9 @@ impl Controller {
             let watch = self.watches.get(node).filter(|watch| watch.speed.delay < bar);
             watch.is_some_and(|watch| may_take_over(now, *node, watch, metadata))
         };
-        partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node)).find(is_fitter)
+        let is_draining = |node: &NodeId| metadata.node(*node).is_some_and(|record| record.is_draining);
+        let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
+        in_sync.filter(is_fitter).min_by_key(is_draining)
     }
 }
 
@@ -142,10 +146,10 @@ fn completion(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Op
     })
 }
 
-/// Returns whether a node is active and stays, and has been fit for long enough to get a leadership.
+/// Returns whether a node is active, and has been fit for long enough to get a leadership.
 fn may_take_over(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
     let is_fit = watch.unfit.since.is_none() && watch.unfit.waits_until <= now;
-    is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some_and(|record| !record.is_draining)
+    is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some()
 }
 
 /// Returns whether the preferred leader can take over.
