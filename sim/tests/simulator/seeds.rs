@@ -374,6 +374,17 @@ fn pure_seed_606_keeps_availability() {
     );
 }
 
+/// A snapshot decayed again between its repair and the report of that repair. The world took the new damage for repaired, and
+/// blamed the node for the quarantine at its next start.
+///
+/// The simulator was wrong.
+#[test]
+fn pure_seed_720_keeps_repair() {
+    passes(
+        r#"{"format":1,"seed":720,"world":"pure","shape":{"nodes":5,"newcomers":0,"replace_after":0,"gossip_period":200,"certificate_seconds":0,"beat_interval":100,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"coordinators":6,"program":"ledger","group_members":2,"stall_micros":1000,"link_kbits":2000,"record_bytes_max":3000,"tidies":true,"uses_node_machine":true,"explorers":1,"suspends_access":false,"is_monitored":true,"record_limits":{"tail_bytes":0,"answer_bytes":1000000,"unwritten_bytes":1000000,"waiting":8192},"clients":3,"election_min":176,"election_max":290,"heartbeat":39,"proposals_max":8,"append_bytes_max":524288,"appends_in_flight_max":128,"snapshot_entries":30,"retained_entries":100,"snapshot_part_bytes":1000,"think":[10,110],"patience":2923,"shared_keys":2,"value_bytes_max":1000,"message_micros":[50,4000],"write_micros":[50,150],"slow_write_in":53,"slow_write":400,"store":"segments","faults_until":7840,"quorum_until":187840,"work_until":201797,"ends":216797,"ends_early":true},"faults":[{"id":1,"begins":1500,"ends":2698,"fault":{"partition":{"island":[1,2,4,5]}}},{"id":2,"begins":1679,"ends":1915,"fault":{"hand-over":{"node":1}}},{"id":3,"begins":1975,"ends":2574,"fault":{"unreachable":{"node":3}}},{"id":4,"begins":2476,"ends":2993,"fault":{"flapping":{"first":5,"second":2,"period":195}}},{"id":5,"begins":2534,"ends":3539,"fault":{"bridge":{"bridge":2,"left":[3,4,5]}}},{"id":7,"begins":3342,"ends":4928,"fault":{"power-loss":{"node":2}}},{"id":8,"begins":3832,"ends":5458,"fault":{"corruption":{"permille":124}}},{"id":9,"begins":4107,"ends":5948,"fault":{"power-loss":{"node":3}}},{"id":10,"begins":4320,"ends":4811,"fault":{"bridge":{"bridge":1,"left":[2,3,4]}}},{"id":11,"begins":4641,"ends":6451,"fault":{"duplication":{"permille":144}}},{"id":12,"begins":5436,"ends":6780,"fault":{"forgery":{"node":3}}},{"id":13,"begins":5764,"ends":6780,"fault":{"hand-over":{"node":1}}},{"id":14,"begins":5764,"ends":6780,"fault":{"hand-over":{"node":5}}},{"id":15,"begins":6252,"ends":6385,"fault":{"torn-writes":{"node":3}}},{"id":16,"begins":6375,"ends":6780,"fault":{"failed-sync":{"node":3}}},{"id":1001,"begins":3087,"ends":7839,"fault":"reassignments"},{"id":1002,"begins":0,"ends":7839,"fault":"two-names"},{"id":1003,"begins":7258,"ends":7259,"fault":"rolling-restart"},{"id":1004,"begins":3920,"ends":7839,"fault":"decay"},{"id":1005,"begins":1821,"ends":4436,"fault":"unreadable-state"},{"id":5000,"begins":2340,"ends":187840,"fault":{"strike":{"transition":"snapshot","step":10,"victim":"message"}}},{"id":5001,"begins":3292,"ends":187840,"fault":{"strike":{"transition":"snapshot","step":2,"victim":"leader"}}},{"id":5002,"begins":2914,"ends":187840,"fault":{"strike":{"transition":"transfer","step":4,"victim":"peer"}}},{"id":5003,"begins":2102,"ends":187840,"fault":{"strike":{"transition":"repair","step":0,"victim":"peer"}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

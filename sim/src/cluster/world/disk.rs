@@ -206,6 +206,9 @@ impl NodeDisk {
         if let LogDisk::Stored(disk) = &mut self.log {
             disk.settle();
         }
+        if let Some((damage, _)) = self.stored().and_then(Stored::snapshots) {
+            damage.complete_save();
+        }
     }
 
     /// Completes the write in progress.

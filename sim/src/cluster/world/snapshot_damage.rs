@@ -15,6 +15,10 @@ pub(super) struct SnapshotDamage {
     pub(super) current: Position,
     /// Place of the damage in the file of each snapshot, with the content of that file since then.
     damaged: BTreeMap<Position, (usize, Bytes)>,
+    /// The snapshot that the store has saved, until the node learns of that.
+    saving: Option<Position>,
+    /// The snapshot whose new file was damaged in that interval.
+    damaged_after_save: Option<Position>,
 }
 
 impl SnapshotDamage {
@@ -25,7 +29,21 @@ impl SnapshotDamage {
         let at = pick.checked_rem(content.len().saturating_sub(3))?;
         folder.garble(&name, at);
         self.damaged.insert(self.current, (at, folder.content(&name)?));
+        if self.saving == Some(self.current) {
+            self.damaged_after_save = self.saving;
+        }
         Some(())
+    }
+
+    /// Records that the store has written a new file for a snapshot.
+    pub(super) fn begin_save(&mut self, snapshot: Position) {
+        self.saving = Some(snapshot);
+        self.damaged_after_save = None;
+    }
+
+    /// Records that the node learns of the save.
+    pub(super) fn complete_save(&mut self) {
+        self.saving = None;
     }
 
     /// Checks whether the file of a snapshot still has its damage.
@@ -35,9 +53,10 @@ impl SnapshotDamage {
             .is_some_and(|(_, content)| folder.content(&file_of(snapshot)).as_ref() == Some(content))
     }
 
-    /// Records that the node has reported a repair. From now on, no start may find that damage.
+    /// Records that the node has reported a repair. From now on, no start may find the damage that preceded its save.
     pub(super) fn repaired(&mut self, index: LogIndex) {
-        self.damaged.retain(|snapshot, _| snapshot.index != index);
+        let damaged_again = self.damaged_after_save.take();
+        self.damaged.retain(|snapshot, _| snapshot.index != index || damaged_again == Some(*snapshot));
     }
 
     /// Undoes the damage that the node has not replaced yet.
@@ -47,6 +66,8 @@ impl SnapshotDamage {
             folder.garble(&file_of(*snapshot), *at);
         }
         self.damaged.clear();
+        self.saving = None;
+        self.damaged_after_save = None;
     }
 }
 

@@ -240,7 +240,9 @@ impl<M: Medium> Stored for StoredDisk<M> {
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.store().save(snapshot)
+        self.store().save(snapshot)?;
+        self.listing.snapshots.begin_save(snapshot.at);
+        Ok(())
     }
 
     fn settle(&mut self) {
