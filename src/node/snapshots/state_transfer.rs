@@ -184,6 +184,7 @@ impl StateTransfer {
             }
         });
         transfer.gap = gap;
+        let has_changed = transfer.request != *request;
         transfer.request = request.clone();
         if resources.has_more {
             self.maintains_at = cx.now;
@@ -192,6 +193,8 @@ impl StateTransfer {
             transfer.tries = 0;
             transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
         } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
+            // The source does not read a request whose number it has served.
+            self.number += u64::from(has_changed && transfer.tries > 0);
             transfer.sends_at =
                 Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
             // The leader answers, but offers nothing. Perhaps it cannot read its database.

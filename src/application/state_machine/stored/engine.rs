@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
@@ -118,8 +118,10 @@ pub(super) enum OnMismatch {
 pub(super) struct Engine {
     /// Views of the last commit. One that no reader has is used again.
     pub(super) views: Vec<Arc<OpenView>>,
-    /// Each open view has a clone.
-    view_count: Arc<()>,
+    /// A token for each view, oldest first, that lives until the view is closed.
+    open_views: Vec<Weak<()>>,
+    /// The oldest view that was open at the last sync.
+    view_at_sync: Option<Weak<()>>,
     pub(super) readers: Readers,
     pub(super) receivers: BTreeMap<NodeId, Receiver>,
     /// The receiver for which the journal is longer than its limit.
@@ -183,7 +185,8 @@ impl Engine {
     pub(super) fn open(database: Box<dyn AnyDatabase>) -> Result<Engine, DatabaseError> {
         let mut engine = Engine {
             views: Vec::new(),
-            view_count: Arc::default(),
+            open_views: Vec::new(),
+            view_at_sync: None,
             readers: Readers::default(),
             receivers: BTreeMap::new(),
             trim_waits_for: None,
@@ -457,6 +460,9 @@ impl Engine {
         let sync = sync || self.space.needs_sync() || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
         changes.push((STAMP, Some(seal(&self.stamp))));
         self.views.clear();
+        if sync {
+            self.view_at_sync = self.oldest_view().cloned();
+        }
         self.database()?.commit(&changes, sync)?;
         self.unsynced = self.unsynced.max(1);
         if sync {
@@ -466,6 +472,15 @@ impl Engine {
         }
         self.space.release_ballast();
         Ok(())
+    }
+
+    fn oldest_view(&self) -> Option<&Weak<()>> {
+        self.open_views.iter().find(|view| view.strong_count() > 0)
+    }
+
+    /// Returns whether another sync may release pages, because the view that retained them has closed.
+    pub(super) fn can_release_pages(&self) -> bool {
+        self.view_at_sync.as_ref().is_some_and(|view| view.strong_count() == 0)
     }
 
     fn allowance(&self) -> Allowance {
@@ -545,8 +560,10 @@ impl Engine {
         if let Some(idle) = self.views.iter().find(|view| Arc::strong_count(view) == 1) {
             return Ok(Arc::clone(idle));
         }
-        let view =
-            Arc::new(OpenView { view: self.database()?.view()?, _count: Arc::clone(&self.view_count) });
+        let count = Arc::new(());
+        self.open_views.retain(|view| view.strong_count() > 0);
+        self.open_views.push(Arc::downgrade(&count));
+        let view = Arc::new(OpenView { view: self.database()?.view()?, _count: count });
         self.views.push(Arc::clone(&view));
         Ok(view)
     }
@@ -565,7 +582,7 @@ impl Engine {
         self.views.clear();
         self.receivers.clear();
         self.readers.revoke_all();
-        Ok(Arc::strong_count(&self.view_count) == 1)
+        Ok(self.oldest_view().is_none())
     }
 
     /// Deletes everything, in order to copy the rows of a revision. The next commit records that.

@@ -246,11 +246,13 @@ impl Engine {
     fn tidy(&mut self) -> DatabaseResult<()> {
         self.space.release_ballast();
         self.commit(self.space.needs_sync())?;
-        let has_dropped = self.drop_costly_readers();
+        // Some engines reuse the pages of a view only after a sync, and without room no write may follow.
+        let lacks_room = self.space.is_full || self.fetch.missing_bytes.is_some();
+        let sync = self.drop_costly_readers() || (lacks_room && self.can_release_pages());
         // A database that has not been checked may belong to another cluster.
         let trimmed = if self.is_usable { self.trim()? } else { Vec::new() };
-        if has_dropped || !trimmed.is_empty() {
-            self.write(trimmed, has_dropped)?;
+        if sync || !trimmed.is_empty() {
+            self.write(trimmed, sync)?;
         }
         self.space.reusable = 0;
         if self.space.is_tight() {

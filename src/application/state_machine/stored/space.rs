@@ -45,7 +45,7 @@ pub(super) struct Space {
     pub(super) reusable: u64,
     /// Space that the commits since the last sync may yet take.
     pub(super) unsynced: u64,
-    is_full: bool,
+    pub(super) is_full: bool,
 }
 
 impl Space {
