@@ -31,6 +31,10 @@ impl Checkers {
         if is_for_records && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
             return self.exempt(Exemption::OutdatedPolicy);
         }
+        let has_lost_session = self.service.old_session_refused.is_some_and(|at| began <= at);
+        if has_lost_session && report.may_follow_suspension && report.needs == Needs::Quorum {
+            return self.exempt(Exemption::OwnerlessLease);
+        }
         let removed: Vec<u64> = self.removed().collect();
         if report.node.is_some_and(|node| removed.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);

@@ -146,6 +146,8 @@ exemptions! {
     CalmHosts "on trial, background jobs are short, and no node is replaced by its image" WIDER_RULES,
     EndsWhenServed "a run that is not on trial ends after two seconds of service" WIDER_RULES,
     PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
+    OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
+        manual("upgrading", "Restricting a client ends the leases that it opened below level 5."),
 }
 
 impl Exemption {

@@ -1047,6 +1047,9 @@ impl Checkers {
             if matches!(self.copies.content(at), Some(Content::Change(_))) {
                 self.health.members_changed = self.now;
             }
+            if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
+                self.service.old_session_refused = Some(self.now);
+            }
             let verdict = self.access.committed(at.index, self.copies.content(at));
             self.note(verdict);
             if let Some(coordination) = &mut self.coordination {

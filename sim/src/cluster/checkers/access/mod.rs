@@ -8,7 +8,7 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_cluster::access::{Access, Change, Principal, Resource, Sender};
+use rivven_cluster::access::{ACCESS_CHANGES, Access, Change, Principal, Resource, Sender};
 use rivven_cluster::id::{LogIndex, NodeId, RequestId};
 use rivven_cluster::node::{Caller, Durable, Event, Input, Output, Rejection, Reply, Request};
 use rivven_cluster::partition::metadata::{Command, Refusal};
@@ -129,6 +129,16 @@ impl Permissions {
         asked.sender.principal.name() == Some(PROGRAMS)
             && results(reply).iter().flatten().any(|it| matches!(it, Err(PartitionRequestError::Denied(_))))
             && self.may_be_suspended(asked.applied, &asked.sender.principal)
+    }
+
+    /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
+    pub(super) fn refuses_old_session(&self, index: LogIndex, content: Option<&Content>, level: u16) -> bool {
+        let Some(Content::Command(entry)) = content.filter(|_| level < ACCESS_CHANGES) else { return false };
+        let Some(caller) = caller_in(entry) else { return false };
+        let Some((Some(ticket), _)) = command_in(entry) else { return false };
+        caller.name() == Some(PROGRAMS)
+            && !self.owners.contains_key(&ticket.session)
+            && self.model_at(index).0.restricts(&caller)
     }
 
     pub fn input(&mut self, node: u64, input: &Input) {

@@ -48,6 +48,10 @@ impl Model {
         }
     }
 
+    pub(super) fn restricts(&self, client: &Principal) -> bool {
+        self.grants.contains_key(client)
+    }
+
     /// Returns whether a client is revoked, or lacks one of these grants.
     pub(super) fn suspends(&self, client: &Principal, needed: &[Grant]) -> bool {
         self.revoked.contains(&Revocation::Name(*client))
