@@ -317,6 +317,9 @@ impl Engine {
         if self.is_trusted && at != self.stamp.head {
             // The node finds an error through the handle.
             let _ = self.guard(Engine::write_anchor);
+        } else if self.is_trusted {
+            // The snapshot replaces the log entries from which a restart would repeat the unsynced calls.
+            let _ = self.guard(|engine| engine.commit(true));
         }
     }
 
