@@ -4,6 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,6 +27,13 @@ struct Table {
     journal: BTreeMap<u64, Vec<u8>>,
     /// Bytes in pages that it can use again.
     unused: u64,
+    syncs: Arc<AtomicU64>,
+}
+
+impl Table {
+    fn new(versions: RangeInclusive<u16>) -> Table {
+        Table { versions, rows: BTreeMap::new(), journal: BTreeMap::new(), unused: 0, syncs: Arc::default() }
+    }
 }
 
 impl Database for Table {
@@ -47,7 +57,8 @@ impl Database for Table {
         Ok(())
     }
 
-    fn commit(&mut self, journal: &[JournalChange], _sync: bool) -> DatabaseResult<()> {
+    fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
+        self.syncs.fetch_add(sync.into(), Relaxed);
         for (number, record) in journal.iter().cloned() {
             self.journal.remove(&number);
             self.journal.extend(record.map(|record| (number, record)));
@@ -140,8 +151,7 @@ impl Directory for Disk {
 
 /// Returns a state machine that has applied these commands under version 1.
 fn after(versions: RangeInclusive<u16>, commands: &[&[u8]]) -> Stored {
-    let mut stored =
-        Stored::open(Table { versions, rows: BTreeMap::new(), journal: BTreeMap::new(), unused: 0 }).unwrap();
+    let mut stored = Stored::open(Table::new(versions)).unwrap();
     for (index, command) in (2..).zip(commands) {
         drop(stored.apply(LogIndex::new(index), command));
     }
@@ -213,7 +223,7 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
 
 #[test]
 fn wrapper_that_hides_it_cannot_restore_a_snapshot() {
-    let table = Table { versions: 1..=1, rows: BTreeMap::new(), journal: BTreeMap::new(), unused: 0 };
+    let table = Table::new(1..=1);
     let restored = Stored::open(table).unwrap().restore(&after(1..=1, &[]).snapshot());
     assert_eq!(restored, Err(RestoreError(NOT_FORWARDED.to_owned())));
 }
@@ -557,11 +567,28 @@ fn unused_pages_count_as_room_for_a_copy() {
     for (unused, in_place) in [(0, None), (3000, Some(LATER))] {
         let stored = behind().reserve_bytes(4);
         let mut engine = stored.handle.lock();
-        let table = Table { versions: 1..=1, rows: BTreeMap::new(), journal: BTreeMap::new(), unused };
+        let table = Table { unused, ..Table::new(1..=1) };
         engine.database = Some(Box::new(table));
         engine.space.directory = Some(Disk::with_free(0));
         let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
         receive(&mut engine, &Piece::Rows(RowsPiece { rows, ..one_row(None, true) }));
         assert_eq!(engine.fetch.in_place, in_place);
     }
+}
+
+#[test]
+fn full_database_is_synced_once_after_a_view_has_closed() {
+    let table = Table::new(1..=1);
+    let mut stored = Stored::open(table.clone()).unwrap();
+    let view = stored.handle.lock().view().unwrap();
+    drop(stored.apply(LogIndex::new(2), b"change"));
+    stored.handle.lock().space.directory = Some(Disk::with_free(0));
+    let syncs_of_round = || {
+        stored.handle.maintain(Maintenance::default()).unwrap();
+        table.syncs.swap(0, Relaxed)
+    };
+    assert!(syncs_of_round() > 0);
+    assert_eq!(syncs_of_round(), 0);
+    drop(view);
+    assert_eq!([syncs_of_round(), syncs_of_round()], [1, 0]);
 }
