@@ -30,7 +30,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{
@@ -84,7 +84,7 @@ pub(in crate::node) struct StateTransfer {
 struct Transfer {
     gap: StateGap,
     source: Option<NodeId>,
-    #[serde(serialize_with = "payload::part")]
+    #[serde(serialize_with = "write_request")]
     request: Bytes,
     /// The answer to it, until a job stores it.
     piece: Option<StateChunk>,
@@ -99,6 +99,11 @@ struct Transfer {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct StateChunk(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
+
+/// Redacts a request as in the result of a round, because a replay compares the two.
+fn write_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    payload::plain(request, serializer)
+}
 
 impl StateTransfer {
     /// Returns why the node is fetching its state, and the bytes that it has received.
