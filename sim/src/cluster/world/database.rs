@@ -56,7 +56,7 @@ impl DatabaseDisk {
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
-    /// Records that the node has restored a snapshot, which syncs the state that it had.
+    /// Records that the node has restored a snapshot, which syncs the state that it had unless the database fails.
     pub(super) fn has_restored(&mut self, stored: &Stored) {
         self.settle();
         self.keeps_state |= stored.can_keep_state();

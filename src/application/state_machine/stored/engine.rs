@@ -178,7 +178,7 @@ pub(super) struct Engine {
     pub(super) transfer_rate: u64,
     pub(super) query_timeout: Duration,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
-    failure: Option<CallError>,
+    pub(super) failure: Option<CallError>,
 }
 
 impl Engine {

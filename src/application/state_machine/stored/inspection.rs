@@ -36,7 +36,9 @@ impl Stored {
     pub fn can_keep_state(&self) -> bool {
         let engine = self.handle.lock();
         let has_room = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.stamp.size);
-        has_room && engine.is_trusted && engine.stamp.phase == Phase::Whole && engine.stamp.head.calls > 0
+        // After a failure, the stamp can describe commits that never reach the disk.
+        let is_whole = engine.failure.is_none() && engine.stamp.phase == Phase::Whole;
+        has_room && engine.is_trusted && is_whole && engine.stamp.head.calls > 0
     }
 
     /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
