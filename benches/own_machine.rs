@@ -50,12 +50,12 @@ impl<const IS_INLINE: bool> Replicated for Counter<IS_INLINE> {
 
 /// Timers that are all due. A command sets their number, and each call handles one.
 #[derive(Clone, Default, Deserialize, Serialize)]
-struct Timers {
+struct Timers<const IS_INLINE: bool> {
     due: Duration,
     left: u32,
 }
 
-impl Replicated for Timers {
+impl<const IS_INLINE: bool> Replicated for Timers<IS_INLINE> {
     type Command = u32;
     type Answer = ();
     type Query = ();
@@ -75,6 +75,10 @@ impl Replicated for Timers {
 
     fn deadline_reached(&mut self, _context: &Context) {
         self.left -= 1;
+    }
+
+    fn runs_inline() -> bool {
+        IS_INLINE
     }
 }
 
@@ -153,9 +157,9 @@ async fn compare_with_inline(directory: &Path) {
     }
 }
 
-async fn fire_timers(directory: &Path) {
-    let nodes = start::<Timers>(directory, 24_800).await;
-    let (timers, mut rates) = (nodes[0].client().typed::<Timers>(), Vec::new());
+async fn fire_timers<const IS_INLINE: bool>(directory: &Path, base_port: u16) {
+    let nodes = start::<Timers<IS_INLINE>>(directory, base_port).await;
+    let (timers, mut rates) = (nodes[0].client().typed::<Timers<IS_INLINE>>(), Vec::new());
     for _ in 0..TURNS {
         let began = Instant::now();
         timers.apply(&TIMERS).await.expect("a leader");
@@ -164,7 +168,8 @@ async fn fire_timers(directory: &Path) {
         }
         rates.push(f64::from(TIMERS) / began.elapsed().as_secs_f64());
     }
-    println!("{TIMERS} timers that are due together: {} per second", summary(rates, 0));
+    let place = if IS_INLINE { "inline" } else { "on its own thread" };
+    println!("{TIMERS} timers that are due together, {place}: {} per second", summary(rates, 0));
 }
 
 async fn overload(directory: &Path) {
@@ -184,7 +189,8 @@ async fn main() {
         compare_with_inline(directory.path()).await;
     }
     if is_selected("timers") {
-        fire_timers(directory.path()).await;
+        fire_timers::<false>(directory.path(), 24_800).await;
+        fire_timers::<true>(directory.path(), 24_850).await;
     }
     if is_selected("slow") {
         overload(directory.path()).await;
