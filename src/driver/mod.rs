@@ -42,7 +42,7 @@ use self::audit::AuditLog;
 use self::demand::Demand;
 use self::executor::STOP_TIMEOUT;
 use self::handle::reject;
-use self::timer::Timer;
+use self::timer::{Due, Timer};
 use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName, RequestId};
@@ -425,7 +425,8 @@ where
         let mut timer = Timer::new();
         while catch_panic(|| self.drain())??.is_continue() {
             let Some(deadline) = self.node.deadline() else { break };
-            let wakes_at = (deadline > self.observed_at).then(|| self.clock.wake_at(deadline));
+            let due =
+                if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
@@ -435,7 +436,7 @@ where
                     self.receive(inbound)?;
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
-                () = timer.wait(wakes_at) => {}
+                () = timer.wait(due) => {}
             }
             self.fire_due(self.clock.now())?;
         }

@@ -9,6 +9,13 @@ use core::pin::Pin;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+/// When the next step is due.
+pub(super) enum Due {
+    /// As soon as the other tasks have run. A deadline that has just passed would wait for tokio's next millisecond.
+    Now,
+    At(Instant),
+}
+
 pub(super) struct Timer(Pin<Box<Sleep>>);
 
 impl Timer {
@@ -16,11 +23,9 @@ impl Timer {
         Timer(Box::pin(sleep_until(Instant::now())))
     }
 
-    /// Waits until `deadline`. This is cancel safe.
-    ///
-    /// Without one, it only lets the other tasks run. A deadline that has just passed would wait for tokio's next millisecond.
-    pub(super) async fn wait(&mut self, deadline: Option<Instant>) {
-        let Some(deadline) = deadline else { return yield_now().await };
+    /// Waits until the next step is due. This is cancel safe.
+    pub(super) async fn wait(&mut self, due: Due) {
+        let Due::At(deadline) = due else { return yield_now().await };
         if self.0.deadline() < deadline {
             self.0.as_mut().await;
         }
@@ -43,7 +48,7 @@ mod tests {
     async fn step_that_is_due_waits_only_for_the_other_tasks() {
         tokio::time::advance(Duration::from_micros(1500)).await;
         let (began, other) = (Instant::now(), tokio::spawn(async {}));
-        Timer::new().wait(None).await;
+        Timer::new().wait(Due::Now).await;
         assert!(other.is_finished() && began.elapsed().is_zero());
     }
 
@@ -51,8 +56,8 @@ mod tests {
     async fn timer_fires_at_its_last_deadline() {
         for abandoned in [2, 5, 9].map(Duration::from_secs) {
             let (mut timer, began) = (Timer::new(), Instant::now());
-            timeout(Duration::from_secs(1), timer.wait(Some(began + abandoned))).await.unwrap_err();
-            timer.wait(Some(began + Duration::from_secs(5))).await;
+            timeout(Duration::from_secs(1), timer.wait(Due::At(began + abandoned))).await.unwrap_err();
+            timer.wait(Due::At(began + Duration::from_secs(5))).await;
             assert_eq!(began.elapsed(), Duration::from_secs(5));
         }
     }

@@ -231,3 +231,14 @@ fn announcement_follows_its_commit_and_replaces_a_heartbeat() {
         assert_eq!(drain(&mut raft), []);
     }
 }
+
+#[test]
+fn postponed_entries_leave_room_in_the_next_step() {
+    let mut raft = follower(2, LogIndex::new(2));
+    let Some(Output::Commit(entries)) = drain(&mut raft).pop() else { panic!("entry 2 is committed") };
+    raft.postpone(core::iter::repeat_n(entries[0].clone(), 10_000));
+    raft.begin_turn();
+    assert!(matches!(raft.poll(), Some(Output::Commit(_))));
+    raft.note_work(1);
+    assert!(!raft.is_step_full());
+}

@@ -265,6 +265,11 @@ impl Context {
         }
     }
 
+    /// Uses up that limit, so that further committed entries wait for the next step.
+    pub(super) fn fill_step(&mut self) {
+        self.note_work(usize::MAX);
+    }
+
     pub(super) fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         if let Some(raft) = &mut self.raft {
             raft.count_refusal(from, refusal);

@@ -177,7 +177,7 @@ impl<S: StateMachine> Node<S> {
                 if !cx.is_offloaded {
                     effort::spend(TIMER_EFFORT);
                     // Any call of a burst may be slow, so each one ends its step.
-                    cx.note_work(usize::MAX);
+                    cx.fill_step();
                 }
                 cx.database.note_command(0);
                 state.comparison.note_timer(cx);
