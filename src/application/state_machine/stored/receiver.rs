@@ -228,6 +228,8 @@ impl Engine {
         self.version.get_or_insert(version);
         let phase = if piece.is_last { Phase::Whole } else { Phase::Copying { after: piece.end(), source } };
         self.add_rows(&piece.rows, phase)?;
+        // A survivor can continue with a whole copy, even if the snapshot for it never arrives.
+        self.commit(piece.is_last)?;
         Ok(true)
     }
 

@@ -385,6 +385,19 @@ fn survivor_adopts_rows_whose_last_call_is_not_in_the_journal() {
 }
 
 #[test]
+fn copy_in_place_is_synced_with_its_last_piece() {
+    let table = Table::new(1..=1);
+    let syncs = Arc::clone(&table.syncs);
+    let stored = Stored::open(table).unwrap();
+    assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(None, false))));
+    let before = syncs.load(Relaxed);
+    for is_last in [false, true] {
+        assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(Some("key"), is_last))));
+        assert_eq!(syncs.load(Relaxed), before + u64::from(is_last));
+    }
+}
+
+#[test]
 fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
     let time = Duration::from_secs(7);
     // The first one stores the rows in place, and the second one in a spool.
