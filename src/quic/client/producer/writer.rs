@@ -10,6 +10,9 @@
 //! The leader appends a batch only if it has the one before, which preserves the order. Each batch in flight has its own
 //! producer ID, because replicas remember only the last committed batch of each. After a failure, only the oldest batch is
 //! retried. When that has succeeded, the others follow together.
+//!
+//! A partial batch joins that pipeline once it has lingered for too long. With a slow follower, its records could otherwise wait
+//! for three commits in a row: the batch that was in flight, the full batches that formed behind it, and their own.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -36,6 +39,8 @@ use crate::quic::client::rounds::{Round, Rounds};
 
 /// Time for which one request asks whether a partition accepts records again.
 const PROBE_TIME: Duration = Duration::from_secs(60);
+/// Minimum time that a partial batch waits for more records while full batches are in flight.
+const LINGER_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer {
     target: Target,
@@ -47,7 +52,7 @@ pub(super) struct Writer {
     open_bytes: usize,
     in_flight: VecDeque<InFlight>,
     window: Window,
-    /// Whether the last batch was full, and no batch in flight has failed.
+    /// Whether the last batch was full or pipelined, and no batch in flight has failed.
     may_pipeline: bool,
     /// Whether the last attempt has failed. Records without a key then go to other partitions.
     is_failing: Arc<AtomicBool>,
@@ -85,6 +90,7 @@ impl Writer {
             self.gather(&mut queue);
             let listens = self.in_flight.is_empty() || self.has_room();
             let expires_at = self.in_flight.iter().filter_map(InFlight::expires_at).min();
+            let sends_at = self.linger_deadline().filter(|_| listens);
             if listens && self.is_full() {
                 self.send(None);
             } else if let Some(first) = self.in_flight.front_mut() {
@@ -93,6 +99,7 @@ impl Writer {
                     _ = first.request.advance(&self.target, None) => self.note_progress(),
                     () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire(),
                     Some(queued) = queue.recv(), if listens => self.push(queued),
+                    () = async { sleep_until(sends_at.unwrap_or_else(Instant::now)).await }, if sends_at.is_some() => self.send(None),
                 }
             } else if self.open.is_empty() {
                 let next = tokio::select! {
@@ -151,6 +158,13 @@ impl Writer {
             || self.open.len() >= self.settings.batch_records.max(1)
     }
 
+    /// Returns the time at which the next batch stops waiting for more records: after a quarter of its oldest record's timeout.
+    fn linger_deadline(&self) -> Option<Instant> {
+        let ProducerSettings { timeout, patience, .. } = self.settings;
+        let queued_at = self.open.front()?.deadline.checked_sub(timeout + patience)?;
+        Some(queued_at + LINGER_MIN.max(timeout / 4))
+    }
+
     /// Returns whether another batch may follow those in flight.
     fn has_room(&self) -> bool {
         self.may_pipeline
@@ -181,7 +195,8 @@ impl Writer {
 
     fn send(&mut self, round: Option<Arc<Round>>) {
         let ProducerSettings { acks, timeout, .. } = self.settings;
-        self.may_pipeline = self.is_full() && acks == Acks::All && self.target.partitions.has_exchanges();
+        let is_busy = self.is_full() || !self.in_flight.is_empty();
+        self.may_pipeline = is_busy && acks == Acks::All && self.target.partitions.has_exchanges();
         let batch = self.take_batch();
         let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
         let (mut all, mut opaque, mut callers) =
