@@ -31,6 +31,7 @@ impl Records {
     fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
         let (log, has) = (winner.log(), self.logs.get(&node).and_then(|logs| logs.get(id)).map(places));
         let committed = self.committed.entry(id).or_default();
+        self.superseded.push((id, committed.clone()));
         let mut end = log.start;
         committed.batches.retain(|first, (place, _)| {
             let after = first.plus(place.count.into());
@@ -76,6 +77,7 @@ impl Records {
         self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.founded.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = BTreeMap::from([(node, logs.clone().without_tombstones())]);
+        self.undo_unclean_elections(logs);
         self.baselines.clear();
         for starts in self.starts.values_mut() {
             starts.acknowledged = Default::default();
@@ -85,6 +87,26 @@ impl Records {
         self.dropped.clear();
         self.leads.clear();
         self.told.clear();
+    }
+
+    /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
+    fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
+        for (id, mut earlier) in core::mem::take(&mut self.superseded) {
+            let Some(log) = logs.get(id) else { continue };
+            let trimmed = self.trimmed.get(&id).copied().unwrap_or_default();
+            let starts = self.starts.entry(id).or_default();
+            starts.ordered = log.start().min(trimmed).max(starts.ordered);
+            let is_complete = earlier.keep_what_is_in(log);
+            let committed = self.committed.entry(id).or_default();
+            if committed.end < earlier.end {
+                let is_replaced =
+                    committed.batches.iter().any(|(first, batch)| earlier.batches.get(first) != Some(batch));
+                if is_replaced || !is_complete {
+                    self.has_lost.insert(id);
+                }
+                *committed = earlier;
+            }
+        }
     }
 
     /// Records that all replicas are in sync, so that the earlier losses of disks no longer count.
