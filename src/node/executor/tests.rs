@@ -438,7 +438,9 @@ fn assert_turns_after(first: &'static str) {
     let mut cluster = hanging();
     let leader = cluster.leader();
     let requests = [command("x"), Request::Query { query: Bytes::new() }];
-    for request in [command(first)].into_iter().chain(requests.into_iter().cycle().take(20)) {
+    let requests = [command(first)].into_iter().chain(requests.into_iter().cycle().take(20));
+    // The pauses vary, so that requests arrive both between bursts and during them.
+    for (request, pause) in requests.zip((4..7).cycle()) {
         let sent = cluster.now;
         send(&mut cluster, leader, request);
         while cluster.replies.is_empty() {
@@ -447,7 +449,7 @@ fn assert_turns_after(first: &'static str) {
         let (_, reply) = cluster.replies.pop().unwrap();
         assert!(matches!(reply, Reply::Done { .. } | Reply::Answer { .. }), "{reply:?}");
         assert!(cluster.now < sent + 5 * SECOND, "it has waited for more than two alarms");
-        for _ in 0..5 {
+        for _ in 0..pause {
             execute_slow_alarms(&mut cluster);
         }
     }
