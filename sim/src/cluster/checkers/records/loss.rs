@@ -31,7 +31,8 @@ impl Records {
     fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
         let (log, has) = (winner.log(), self.logs.get(&node).and_then(|logs| logs.get(id)).map(places));
         let committed = self.committed.entry(id).or_default();
-        self.superseded.push((id, committed.clone()));
+        let starts = self.starts.get(&id).copied().unwrap_or_default();
+        self.superseded.push((id, committed.clone(), starts.ordered));
         let mut end = log.start;
         committed.batches.retain(|first, (place, _)| {
             let after = first.plus(place.count.into());
@@ -91,11 +92,10 @@ impl Records {
 
     /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
     fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
-        for (id, mut earlier) in core::mem::take(&mut self.superseded) {
+        for (id, mut earlier, ordered) in core::mem::take(&mut self.superseded) {
             let Some(log) = logs.get(id) else { continue };
-            let trimmed = self.trimmed.get(&id).copied().unwrap_or_default();
             let starts = self.starts.entry(id).or_default();
-            starts.ordered = log.start().min(trimmed).max(starts.ordered);
+            starts.ordered = log.start().min(ordered).max(starts.ordered);
             let is_complete = earlier.keep_what_is_in(log);
             let committed = self.committed.entry(id).or_default();
             if committed.end < earlier.end {

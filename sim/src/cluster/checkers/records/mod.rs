@@ -90,8 +90,8 @@ pub struct Records {
     unclean: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
     baselines: BTreeMap<PartitionId, LeaderEpoch>,
-    /// What was committed before each unclean election. A backup or a stale replica can bring it back.
-    superseded: Vec<(PartitionId, Committed)>,
+    /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
+    superseded: Vec<(PartitionId, Committed, Offset)>,
     /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
     has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
