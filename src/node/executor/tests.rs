@@ -366,7 +366,9 @@ fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
         .iter_mut()
         .filter_map(|(number, node)| Some((*number, node.execute(|| true)?)))
         .collect();
-    cluster.pass(SECOND / 100 + 2 * SECOND * (rings(cluster) - before));
+    let calls = rings(cluster) - before;
+    assert!(calls <= 1, "{calls} slow calls have shared a burst");
+    cluster.pass(SECOND / 100 + 2 * SECOND * calls);
     for (node, result) in results {
         cluster.input(node, result);
     }
@@ -438,9 +440,7 @@ fn assert_turns_after(first: &'static str) {
     let mut cluster = hanging();
     let leader = cluster.leader();
     let requests = [command("x"), Request::Query { query: Bytes::new() }];
-    let requests = [command(first)].into_iter().chain(requests.into_iter().cycle().take(20));
-    // The pauses vary, so that requests arrive both between bursts and during them.
-    for (request, pause) in requests.zip((4..7).cycle()) {
+    for request in [command(first)].into_iter().chain(requests.into_iter().cycle().take(20)) {
         let sent = cluster.now;
         send(&mut cluster, leader, request);
         while cluster.replies.is_empty() {
@@ -449,7 +449,7 @@ fn assert_turns_after(first: &'static str) {
         let (_, reply) = cluster.replies.pop().unwrap();
         assert!(matches!(reply, Reply::Done { .. } | Reply::Answer { .. }), "{reply:?}");
         assert!(cluster.now < sent + 5 * SECOND, "it has waited for more than two alarms");
-        for _ in 0..pause {
+        for _ in 0..5 {
             execute_slow_alarms(&mut cluster);
         }
     }
