@@ -27,8 +27,9 @@ const NO_SCRUB: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
 /// Duration of a row under callgrind, in milliseconds.
 const ROW_MILLIS: u64 = 12_000;
 /// Timeouts under callgrind. With the default ones, heartbeats would be a large and varying part of the work.
+/// The election timeout leaves room for the stalls of an instrumented node on a slow host.
 const SLOW_TIMERS: &str =
-    "    heartbeat_interval_ms: 1000\n    election_timeout_min_ms: 2000\n    election_timeout_max_ms: 3000\n";
+    "    heartbeat_interval_ms: 1000\n    election_timeout_min_ms: 8000\n    election_timeout_max_ms: 9000\n";
 
 /// The counts of the three nodes together, for one operation. Those of an unavailable tool are `None`.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
