@@ -605,3 +605,13 @@ fn full_database_is_synced_once_after_a_view_has_closed() {
     drop(view);
     assert_eq!([syncs_of_round(), syncs_of_round()], [1, 0]);
 }
+
+#[test]
+#[cfg(feature = "knobs")]
+fn failed_database_does_not_count_as_a_kept_state() {
+    let stored = behind();
+    stored.handle.lock().is_trusted = true;
+    assert!(stored.can_keep_state());
+    stored.handle.with(|_| Err::<(), _>("the sync has failed".into())).unwrap_err();
+    assert!(!stored.can_keep_state());
+}
