@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::lock_holders::counter::Counter;
-use crate::lock_holders::signal;
+use crate::lock_holders::{POLL, signal};
 use crate::support::PATIENCE;
 
 /// Lifetime of the leases. It is the shortest one that a session can have.
@@ -23,8 +23,10 @@ const LEASE: Duration = Duration::from_secs(1);
 /// Time that is longer than the lease, in milliseconds.
 const LONG_WORK: u64 = 1500;
 const LOCK: &str = "counter";
-/// Name of a file in the folder. The next holder that is no script deletes it, and stops itself between its read and its write.
+/// Name of a file in the folder. The next holder that is no script renames it, and stops itself between its read and its write.
 pub const PAUSE_ORDER: &str = "pause";
+/// New name of that file. The test deletes it before it resumes the holder.
+pub const PAUSED: &str = "paused";
 
 /// The test of this program. Its process becomes that of a holder if the variable below describes one.
 const TEST: &str = "lock_holders::no_write_is_lost_or_repeated_while_lock_holders_fail";
@@ -132,9 +134,7 @@ impl Holder {
         let counter = Counter::new(&self.folder);
         let held = client.lock(LOCK, LEASE).await?;
         let Some(value) = access(&held, |token| counter.read(self.number, token)) else { return Ok(()) };
-        if std::fs::remove_file(self.folder.join(PAUSE_ORDER)).is_ok() {
-            signal(std::process::id(), "-STOP");
-        }
+        self.pause_if_ordered().await;
         let millis = if choices.chance(1, 8) { LONG_WORK } else { choices.between(0, 50) };
         sleep(Duration::from_millis(millis)).await;
         if access(&held, |token| counter.write(self.number, token, value + 1)).is_some() {
@@ -146,6 +146,18 @@ impl Holder {
         let repeated = counter.write(self.number, held.token(), value + 1);
         assert_eq!(repeated, None, "the value was read under an older token");
         held.release().await
+    }
+
+    async fn pause_if_ordered(&self) {
+        let paused = self.folder.join(PAUSED);
+        if std::fs::rename(self.folder.join(PAUSE_ORDER), &paused).is_err() {
+            return;
+        }
+        signal(std::process::id(), "-STOP");
+        // The kernel delivers the signal to one thread, and the others keep running until that one is scheduled.
+        while paused.exists() {
+            sleep(POLL).await;
+        }
     }
 }
 

@@ -16,14 +16,14 @@ mod counter;
 mod holder;
 
 use self::counter::{Access, Counter};
-use self::holder::{Holder, PAUSE_ORDER, cut_off, environment};
+use self::holder::{Holder, PAUSE_ORDER, PAUSED, cut_off, environment};
 use crate::support::{Nodes, PATIENCE};
 
 /// Number of programs that use the counter. Every second one is a script, which takes the lock by the command line.
 const HOLDERS: u64 = 4;
 /// Duration of a pause and of an interruption. It is longer than the lease.
 const OUTAGE: Duration = Duration::from_millis(1500);
-/// Interval between two looks at the counter.
+/// Interval between two checks of a file.
 const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -110,7 +110,6 @@ impl World {
     async fn disturb(&mut self, what: Disturbance) {
         sleep(Duration::from_millis(self.choices.between(0, 300))).await;
         let last = self.last_accepted();
-        let token = last.map_or(0, |last| last.token);
         let disturbed = self.holders.get_mut(&victim(last, &mut self.choices)).unwrap();
         let (is_script, locker) = (disturbed.0.script.is_some(), disturbed.0.locker(&disturbed.1));
         match what {
@@ -145,6 +144,7 @@ impl World {
             }
         }
         *self.done.entry(what).or_default() += 1;
+        let token = self.last_accepted().map_or(0, |last| last.token);
         self.wait_for_write_after(token, &format!("{what:?}")).await;
     }
 
@@ -154,6 +154,7 @@ impl World {
         std::fs::write(&order, "").unwrap();
         wait_until("no program takes the order to pause", || !order.exists()).await;
         self.wait_for_write_after(self.last_accepted().unwrap().token, "a pause at work").await;
+        std::fs::remove_file(self.nodes.folder.path().join(PAUSED)).unwrap();
         wait_until("the write of the paused program is not rejected", || {
             for (_, process) in self.holders.values() {
                 signal(process.id(), "-CONT");
