@@ -14,6 +14,7 @@
 mod driver;
 mod guide;
 mod manual;
+mod node_allocations;
 mod placement;
 mod quic;
 mod raft;

@@ -208,9 +208,16 @@ impl Membership {
 
     /// Returns all members, in ascending order.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
-        let all: BTreeSet<NodeId> =
-            self.0.voters.iter().chain(&self.0.outgoing).chain(&self.0.learners).copied().collect();
-        all.into_iter()
+        // A node calls this in every step, so it merges the sorted sets without allocating.
+        let mut sets =
+            [&self.0.voters, &self.0.outgoing, &self.0.learners].map(|set| set.iter().copied().peekable());
+        core::iter::from_fn(move || {
+            let next = sets.iter_mut().filter_map(|set| set.peek().copied()).min()?;
+            for set in &mut sets {
+                set.next_if_eq(&next);
+            }
+            Some(next)
+        })
     }
 
     /// Returns whether `node` is a voter or a learner.
