@@ -56,8 +56,10 @@ use crate::raft::SoftState;
 const FORWARDS_TRAVEL_TOGETHER: u16 = 2;
 /// Lowest feature level at which all voters keep the promises that a leader's lease relies on.
 const PROMISES_KEPT: u16 = 3;
-/// Time for which the leader of a new cluster tries to raise its feature level.
+/// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const NEW: Duration = Duration::from_secs(10);
+/// The same as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
+const NEW_FACTOR: u32 = 6;
 /// Factor of the longest election timeout for which a leader waits for the registrations of its members.
 const REGISTRATION_PATIENCE_FACTOR: u32 = 2;
 /// Factor of the same time after which a leader begins to wait again.
@@ -180,7 +182,10 @@ impl Part for Registrations {
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
 /// far as they have registered.
 fn founding_level(cx: &Context) -> Option<u16> {
-    cx.founded.filter(|founded| cx.now < *founded + NEW && cx.leads())?;
+    let founded = cx.founded.filter(|_| cx.leads())?;
+    if cx.now >= founded + NEW.max(cx.election_timeout() * NEW_FACTOR) {
+        return None;
+    }
     let registered = cx.metadata().nodes().map(|(_, record)| record.features);
     Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
 }

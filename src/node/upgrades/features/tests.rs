@@ -19,7 +19,7 @@ use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Repl
 use crate::node::{Config, Node, Partitioning};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST, Outcome};
-use crate::raft::{Body, Position, Role};
+use crate::raft::{Body, Position, Role, Timing};
 
 const RAISE: Command = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
 
@@ -363,10 +363,11 @@ fn leader_with_lease_reads_raises_level_when_all_members_support_it() {
 }
 
 /// Founders that understand these levels. Returns the level at which the first possible command is executed.
-fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioning>) -> u16 {
+fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioning>, timing: &Timing) -> u16 {
     let mut cluster = crate::node::tests::cluster::Cluster::new(3, crate::node::Limits::default(), ());
     for (node, level) in (1..).zip(levels) {
-        let mut config = Config { partitioning: partitioning.cloned(), ..cluster.config(node) };
+        let mut config =
+            Config { partitioning: partitioning.cloned(), timing: timing.clone(), ..cluster.config(node) };
         config.limits.feature_level_max = level;
         cluster.start_with(config, KeyValue::default()).unwrap();
     }
@@ -386,9 +387,21 @@ fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioni
 
 #[test]
 fn first_command_of_new_cluster_is_applied_at_highest_common_level() {
+    let timing = Timing::default();
     for partitioning in [None, Some(&Partitioning::default())] {
-        assert_eq!(level_of_the_first_command([FEATURE_LEVEL; 3], partitioning), FEATURE_LEVEL);
-        assert_eq!(level_of_the_first_command([FEATURE_LEVEL, 4, FEATURE_LEVEL], partitioning), 4);
-        assert_eq!(level_of_the_first_command([4, FEATURE_LEVEL, FEATURE_LEVEL], partitioning), 4);
+        assert_eq!(level_of_the_first_command([FEATURE_LEVEL; 3], partitioning, &timing), FEATURE_LEVEL);
+        assert_eq!(level_of_the_first_command([FEATURE_LEVEL, 4, FEATURE_LEVEL], partitioning, &timing), 4);
+        assert_eq!(level_of_the_first_command([4, FEATURE_LEVEL, FEATURE_LEVEL], partitioning, &timing), 4);
+    }
+}
+
+#[test]
+fn new_cluster_raises_its_level_however_long_its_election_timeout_is() {
+    for shortest in [2, 8, 30].map(Duration::from_secs) {
+        let timing = Timing { election_timeout: shortest..2 * shortest, heartbeat_interval: shortest / 10 };
+        for partitioning in [None, Some(&Partitioning::default())] {
+            let level = level_of_the_first_command([FEATURE_LEVEL; 3], partitioning, &timing);
+            assert_eq!(level, FEATURE_LEVEL, "{timing:?}, {partitioning:?}");
+        }
     }
 }
