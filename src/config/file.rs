@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -20,8 +21,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Event, Health, Reply, Request};
+use crate::node::{Caller, Event, Lineage, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
@@ -36,8 +36,6 @@ pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the node checks whether the members have changed.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which it checks whether the cluster has a lineage.
-const LINEAGE_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -207,7 +205,11 @@ impl NodeFile {
             Ok::<_, NodeFileError>((address, port))
         };
         let port = self.settings.metrics_address.map(open).transpose()?;
-        let settings = self.node_settings(credentials.clone(), first_token.is_some());
+        let (lineage_to, lineage) = oneshot::channel();
+        let settings = NodeSettings {
+            lineage_to: Some(lineage_to),
+            ..self.node_settings(credentials.clone(), first_token.is_some())
+        };
         let operator = OperatorSource::Files(
             CredentialFiles {
                 certificate: self.path.with_file_name("operator.pem"),
@@ -227,7 +229,7 @@ impl NodeFile {
         node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
         node.spawn(sign(node.client().clone(), self.authority.clone()));
         node.spawn(remember_members(node.handle().clone(), self.clone()));
-        node.spawn(remember_lineage(node.handle().clone(), self.clone()));
+        node.spawn(remember_lineage(lineage, self.clone()));
         if let Some(request) = first_token {
             node.spawn(record_first_token(
                 node.handle().clone(),
@@ -364,13 +366,9 @@ async fn remember_members(node: Handle, file: NodeFile) {
 }
 
 /// Stores the lineage as soon as the node knows it.
-async fn remember_lineage(node: Handle, file: NodeFile) {
-    while let Some(reply) = node.request(Caller::Operator, NodeRequest::Health.into()).await {
-        if let Some(lineage) = Health::of_reply(&reply).and_then(|health| health.lineage) {
-            let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;
-            return;
-        }
-        sleep(LINEAGE_INTERVAL).await;
+async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
+    if let Ok(lineage) = lineage.await {
+        let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;
     }
 }
 

@@ -2,11 +2,17 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
 
+use rivven_cluster::KeyValue;
+use rivven_cluster::config::NodeFile;
+use rivven_cluster::driver::Observer;
+use rivven_cluster::node::{Input, Request};
+use rivven_cluster::time::Instant;
 use serde_json::Value;
 
 use crate::commands::succeeds;
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, PATIENCE, rivven, text};
 use crate::waiting::{retry, until, until_json};
 
 /// Directories `n1` to `n4`, each with its own port.
@@ -186,4 +192,33 @@ fn lost_node_stops_beside_the_survivor_and_its_host_joins_under_an_unused_id() {
     site.join(2, printed.split_whitespace().find(|word| word.starts_with("rivven1-")).unwrap());
     let id = site.run(2)["node"].as_u64().unwrap();
     assert!(id > 1_000_000, "{id}");
+}
+
+/// Passes on the requests that a node receives.
+struct Requests(mpsc::Sender<Request>);
+
+impl Observer<KeyValue> for Requests {
+    fn input(&mut self, _now: Instant, input: &Input) {
+        if let Input::Request { request, .. } = input {
+            let _ = self.0.send(request.clone());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_stores_a_late_lineage_without_polling_for_it() {
+    let mut nodes = Nodes::prepare("");
+    nodes.configure(1, &[2]);
+    let (file, (sender, requests)) = (NodeFile::read(nodes.config(1).as_ref()).unwrap(), mpsc::channel());
+    let stored = file.path.with_extension("lineage");
+    let node = file.start(KeyValue::default(), Requests(sender)).await.unwrap();
+    for _ in 0..4 {
+        assert_eq!(requests.recv_timeout(PATIENCE), Ok(Request::Members));
+    }
+    assert!(!stored.exists());
+
+    nodes.run_with_peers(2, &[1]);
+    let stored = until("the lineage", || fs::read_to_string(&stored).ok());
+    assert_eq!(stored, format!("{}\n", node.health().await.unwrap().lineage.unwrap()));
+    node.shutdown().await.unwrap();
 }

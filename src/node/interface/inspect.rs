@@ -113,6 +113,12 @@ impl<S: StateMachine> Node<S> {
         self.cx.cluster_state.lineage()
     }
 
+    /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
+        self.lineage().filter(|_| self.cx.gate.is_open())
+    }
+
     /// Returns the role, term and leader, or `None` until the node belongs to a cluster.
     ///
     /// This is cheaper than [`Node::status`].

@@ -133,6 +133,7 @@ impl From<NodeBuilder> for NodeSettings {
             founding: crate::formation::Founding::Unrestricted,
             first_election: None,
             shared: None,
+            lineage_to: None,
         }
     }
 }

@@ -11,6 +11,7 @@ pub(super) mod control;
 mod ending;
 pub(super) mod error;
 pub(super) mod launch;
+mod lineage_notifier;
 pub(super) mod link;
 pub(super) mod memory;
 pub(super) mod raft_config;

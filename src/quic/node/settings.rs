@@ -15,9 +15,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use crate::driver::recorder;
 use crate::formation::Founding;
-use crate::node::Config;
+use crate::node::{Config, Lineage};
 use crate::quic::join::SharedSettings;
 use crate::quic::{ConnectionLimits, Credentials, Environment};
 
@@ -43,4 +45,6 @@ pub(crate) struct NodeSettings {
     pub(crate) first_election: Option<Duration>,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
+    /// Receives the lineage of the cluster as soon as the node knows it.
+    pub(crate) lineage_to: Option<oneshot::Sender<Lineage>>,
 }

@@ -14,6 +14,7 @@ use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
 use super::ending::Ending;
 use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
+use super::lineage_notifier::LineageNotifier;
 use super::reachability;
 use super::settings::NodeSettings;
 use crate::application::kv::KeyValue;
@@ -226,8 +227,9 @@ impl RaftNode {
         let (owner, dropped) = oneshot::channel();
         let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
         let (observer, reachability) = reachability::watch();
+        let notifier = LineageNotifier(settings.lineage_to.take());
         let RunningNode { handle, watched, task, renewal, recorder } =
-            start(settings, tether, (Meter::default(), observer))?;
+            start(settings, tether, (Meter::default(), (observer, notifier)))?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());
         Ok(RaftNode {
@@ -244,4 +246,4 @@ impl RaftNode {
 }
 
 /// The observers of every `RaftNode`.
-type OwnObservers = (Meter, reachability::Tracker);
+type OwnObservers = (Meter, (reachability::Tracker, LineageNotifier));
