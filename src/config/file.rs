@@ -365,7 +365,7 @@ async fn remember_members(node: Handle, file: NodeFile) {
     }
 }
 
-/// Stores the lineage as soon as the node knows it.
+/// Stores the lineage as soon as it is durable.
 async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
     if let Ok(lineage) = lineage.await {
         let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;

@@ -45,6 +45,6 @@ pub(crate) struct NodeSettings {
     pub(crate) first_election: Option<Duration>,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
-    /// Receives the lineage of the cluster as soon as the node knows it.
+    /// Receives the lineage of the cluster as soon as it is durable.
     pub(crate) lineage_to: Option<oneshot::Sender<Lineage>>,
 }
