@@ -44,7 +44,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: signer
-          image: rivven-cluster:0.1.4
+          image: rivven-cluster:0.1.5
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -98,7 +98,7 @@ spec:
       containers:
         - name: rivven
           # Replace this with your own image, which must have the binary on its PATH.
-          image: rivven-cluster:0.1.4
+          image: rivven-cluster:0.1.5
           workingDir: /data
           securityContext:
             allowPrivilegeEscalation: false
