@@ -2,5 +2,6 @@
 
 pub mod api;
 pub mod bank;
+pub mod migration;
 mod sandbox;
 pub mod store;

@@ -12,6 +12,7 @@ use rivven_cluster::state_machine::{DatabaseResult, Stored};
 use rivven_cluster::{Client, ClientConfig, RaftNode};
 use rivven_sqlite::api::{Sql, Statement, Transaction, Value};
 use rivven_sqlite::bank::{self, MIGRATIONS};
+use rivven_sqlite::migration::MigrationError;
 use rivven_sqlite::store::{FILE, Store};
 use rusqlite::Connection;
 use tokio::signal::unix::{SignalKind, signal};
@@ -33,7 +34,11 @@ fn open(directory: &Path, migrations: &'static [&str]) -> DatabaseResult<(Store,
     let lock = std::fs::File::create(path.with_extension("lock"))?;
     lock.try_lock().map_err(|_| format!("{} is in use; stop its node first", path.display()))?;
     Stored::release_reserve(directory)?;
-    Ok((Store::open(path.clone(), migrations).map_err(|error| unusable(&path, error))?, lock))
+    match Store::open(path.clone(), migrations) {
+        Ok(store) => Ok((store, lock)),
+        Err(error) if error.is::<MigrationError>() => Err(error),
+        Err(error) => Err(unusable(&path, error).into()),
+    }
 }
 
 fn state_in(directory: &Path, store: Store) -> DatabaseResult<Stored> {

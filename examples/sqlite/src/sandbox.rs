@@ -22,9 +22,9 @@ use crate::api::{Outcome, SqlError, Statement, Value};
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 const ROW_BYTES_MAX: i32 = 16 * 1024 * 1024;
 /// Beginnings of the names of the functions whose results can differ between nodes.
-const NONDETERMINISTIC: &str = "changes current_ date fts julianday last_insert_rowid random sqlite_ strftime time total_changes unixepoch";
+pub const NONDETERMINISTIC: &str = "changes current_ date fts julianday last_insert_rowid random sqlite_ strftime time total_changes unixepoch";
 /// Beginnings of the names of the tables that do.
-const PRIVATE: &str = "_journal dbstat pragma_ sqlite_";
+pub const PRIVATE: &str = "_journal dbstat pragma_ sqlite_";
 
 /// What the clients of a connection may do.
 #[derive(Clone, Copy, PartialEq)]
@@ -114,7 +114,7 @@ impl Deref for Sandbox {
     }
 }
 
-fn is_in(list: &str, name: &str) -> bool {
+pub fn is_in(list: &str, name: &str) -> bool {
     list.split(' ').any(|start| name.get(..start.len()).is_some_and(|name| name.eq_ignore_ascii_case(start)))
 }
 

@@ -13,6 +13,7 @@ use rivven_cluster::wire::codec;
 use rusqlite::OptionalExtension;
 
 use crate::api::{NAME, Sql};
+use crate::migration;
 use crate::sandbox::{Access, Sandbox, values_of};
 
 /// Name of the database in its directory.
@@ -20,6 +21,9 @@ pub const FILE: &str = "state.db";
 const PAGE_BYTES: u32 = 4096;
 /// Length of the write-ahead log from which on it is checkpointed, in pages.
 const WAL_PAGES: u32 = 1000;
+/// The settings and the table that exist before the first migration.
+pub(crate) const SETUP: &str = "PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = ON;
+     CREATE TABLE IF NOT EXISTS _journal (number INTEGER PRIMARY KEY, record BLOB NOT NULL)";
 
 /// A database, and the migrations of its schema.
 pub struct Store {
@@ -36,11 +40,14 @@ pub struct Store {
 
 impl Store {
     /// Opens or creates a database, whose path ends with [`FILE`]. Migration `n` leads to version `n + 1`.
+    ///
+    /// It fails with a [`MigrationError`](migration::MigrationError) if a pending migration cannot be replicated.
     pub fn open(
         path: impl AsRef<Path> + Send + 'static,
         migrations: &'static [&str],
     ) -> DatabaseResult<Store> {
         let (writer, (returns, idle)) = (open_writer(path.as_ref())?, channel());
+        migration::check(migrations, number(&writer, "PRAGMA user_version")?.try_into()?)?;
         let (path, checkpoints_at) = (Box::new(path), WAL_PAGES);
         Ok(Store { idle, returns, writer, path, migrations, checkpoints_at, check_file: |_| Ok(()) })
     }
@@ -54,7 +61,7 @@ impl Store {
 
     fn migrate_to(&self, version: u16) -> DatabaseResult<()> {
         let done = number(self.transaction()?, "PRAGMA user_version")?.try_into()?;
-        self.writer.execute_batch(&self.migrations[done..version.into()].join(";"))?;
+        migration::run(&self.writer, &self.migrations[..version.into()], done)?;
         // A cached statement of the old schema would fail with another error than on a node that has restarted.
         self.writer.flush_prepared_statement_cache();
         Ok(self.writer.pragma_update(None, "user_version", version)?)
@@ -74,13 +81,12 @@ impl Store {
 fn open_writer(path: &Path) -> DatabaseResult<Sandbox> {
     let writer = Sandbox::open(path, Access::Command)?;
     // After a failed sync, the write-ahead log may exist only in the page cache. The checkpoint writes it again.
-    writer.execute_batch(
-        "PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
+    writer.execute_batch(&format!(
+        "PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
          PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 8388608; PRAGMA cache_size = -32768;
-         PRAGMA recursive_triggers = ON;
-         CREATE TABLE IF NOT EXISTS _journal (number INTEGER PRIMARY KEY, record BLOB NOT NULL);
+         {SETUP};
          PRAGMA wal_checkpoint(TRUNCATE); PRAGMA busy_timeout = 20; SELECT 1 FROM sqlite_dbpage LIMIT 0;",
-    )?;
+    ))?;
     Ok(writer)
 }
 
