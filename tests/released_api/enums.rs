@@ -195,14 +195,17 @@ exhaustive! {
 }
 
 non_exhaustive! {
+    access::DenialKind { Expired, Permission, Revoked, Untrusted }
     access::ParseError { CertificateId, Principal, Resource }
-    access::PolicyError { FeatureLevel, Full, Member(_), NotAClient, OwnAccess, TooLarge }
+    access::PolicyError {
+        FeatureLevel, Full, LevelTooLow(_), Member(_), NotAClient, OwnAccess, TooLarge, Unrestricted,
+    }
     access::Resource { Custom, Group, Key, Lock, Topic }
     access::Revocation { Certificate(_), Name(_) }
     client::ClientError {
-        Answer(_), AnswerTooLarge { length, limit }, Conflict(_), LeaseLost, NoMap, NotFree, NotUpgraded(_),
-        Refused(_), Rejected(_), SessionExpired, StateUnreadable(_), TooManySessions, Unavailable(_),
-        Unknown(_), VersionTooLow { in_force, needed },
+        Answer(_), AnswerTooLarge { length, limit }, Closed, Conflict(_), LeaseLost, NoMap, NotFree,
+        NotUpgraded(_), Refused(_), Rejected(_), SessionExpired, StateUnreadable(_), TooManySessions,
+        Unavailable(_), Unknown(_), VersionTooLow { in_force, needed },
     }
     client::ClientInput {
         Answered { attempt, id, outcome }, Ask { id, request, until }, Cancel { id },
@@ -224,15 +227,18 @@ non_exhaustive! {
     client::ProduceFailure { Ended, Partition(_), Refused(_), TooLate(_), Unknown(_) }
     client::Queue { Barrier, Election, Lock, Semaphore, Service }
     client::Rule { Always, First, Participants(_), Permits(_), Shared }
-    config::DataState { Damaged(_), Empty, InUse, Member, NotJoined, Removed, Unusable(_) }
+    config::DataState { Damaged(_), Empty, InUse, Member, NotJoined, Removed, Superseded(_), Unusable(_) }
     config::FolderError { Credentials(_), File(_), Invalid(_), Io(_, _), Join(_), Occupied(_, _), Storage(_) }
     config::Joined { Member(_), Unconfirmed(_, _) }
     config::NodeFileError { Credentials(_), DataLost(_), File { path, problem }, Metrics(_, _), Node(_) }
-    config::OfflineError { Backup(_), File(_), Folder(_), Storage(_) }
+    config::OfflineError {
+        AddressOfMember(_), AddressTaken(_), Backup(_), File(_), Folder(_), HasQuorum(_), RefusedByMember(_),
+        Search(_), StillRuns(_), Storage(_),
+    }
     directory::AddressConflict {
         Local { address, node, other, other_address }, Shared { address, first, second },
     }
-    driver::DriverError { Disconnected(_), Halted(_), Panicked(_) }
+    driver::DriverError { Disconnected(_), DiskHung(_), Halted(_), Panicked(_) }
     driver::StorageError {
         Damaged { place, reason, record }, Failed { place, reason }, Foreign { place },
         Format { found, place, supported }, InUse { place }, Open { place, reason },
@@ -241,6 +247,7 @@ non_exhaustive! {
     driver::backup::BackupError {
         Damaged(_), Database(_), Exists(_), Format { found }, Gap(_), InProgress(_), Io(_), NeedsDatabase,
         NoBackup, NotEmpty { name, place }, OtherOwner { expected, found }, Start(_), Storage(_),
+        Unloadable(_),
     }
     driver::backup::OnGap { Continue, Fail }
     driver::recorder::RecorderError { Nothing, System { error, path } }
@@ -271,10 +278,14 @@ non_exhaustive! {
     }
     node::Halt {
         DatabaseFailed { reason }, OtherRules(_), Outdated(_), ReadFailed { reason }, Removed,
-        SnapshotFailed { reason }, StateMachineFailed(_), WriteFailed { id, reason },
+        SnapshotFailed { reason }, StateMachineFailed(_), Superseded(_), WriteFailed { id, reason },
     }
     node::JoinStage { Certificate, Replicas, Retirement, Start }
-    node::LimitError { TooShort { found, name }, Zero(_) }
+    node::LimitError { LongRack(_), TooShort { found, name }, Zero(_) }
+    node::NodeOutput {
+        Dial(_), Event(_), Gossip(_), HangUp(_), Job(_), Lineage(_), Policy(_), ReadWallClock,
+        Reply { id, reply }, Send { message, to }, Settled, Stop(_), Store(_),
+    }
     node::NotReady {
         AwaitsPromotion, AwaitsRebuild, AwaitsUnfencing, Behind(_), DiskFull, DiskHung, Fenced,
         FetchingState { bytes, gap }, Halted(_), NoCluster, NoLeader, Other(_), OutOfSync(_),
@@ -285,13 +296,15 @@ non_exhaustive! {
     node::Rejection {
         Busy, Change(_), Denied(_), DiskFull, Empty, Forbidden, Forgotten, Halted, HandingOver, NoMajority,
         NoPartitions, NoSuccessor, NotCaughtUp(_), NotFormed, NotLeader { address, leader }, NotRecorded(_),
-        QueryPanicked(_), StillLeads, TooLarge { length, limit }, Unconfirmed, Unregistered(_),
+        OnlyCopy(_), QueryPanicked(_), StillLeads, TooLarge { length, limit }, Unconfirmed, Unregistered(_),
         YoungerCluster { member },
     }
     node::StartError {
-        Database(_), Flow(_), Gossip(_), InitialState(_), Limit(_), NoMember, OtherRules(_), Outdated(_),
-        Partitioning(_), Recovery(_), Removed, Snapshot(_), SnapshotMissing, StateMachineFailed(_), Timing(_),
+        Database(_), Flow(_), Gossip(_), InitialState(_), Limit(_), NoFoundingRecord, NoMember, OtherRules(_),
+        Outdated(_), Partitioning(_), Recovery(_), Removed, Snapshot(_), SnapshotMissing,
+        StateMachineFailed(_), Superseded(_), Timing(_),
     }
+    node::Unfitness { Behind, DiskFull, DiskSlow, LacksState, ShuttingDown }
     partition::PlacementVersion { V1 }
     partition::RingError { Empty, Full, Known(_), TooManyPoints { id, points }, Unknown(_), Weightless(_) }
     partition::controller::SettingsError {
@@ -350,7 +363,8 @@ non_exhaustive! {
         OwnIdentity, Shutdown, Stalled(_), TooLong(_), TooManyClients(_), Unread(_), Untrusted(_), Wire(_),
     }
     quic::CredentialsError {
-        Identity { error, path }, Issue(_), Tls(_), Unreadable { path, reason }, Unwritable { path, reason },
+        Authority(_), Identity { error, path }, Issue(_), Tls(_), Unreadable { path, reason },
+        Unwritable { path, reason },
     }
     quic::EndpointError { Credentials(_), NoAddress, Socket(_) }
     quic::GroupNews { Gained(_), Lost(_), WentOn(_, _) }
@@ -366,8 +380,8 @@ non_exhaustive! {
     }
     quic::OnlineBackupError { Backup(_), Client(_), Interrupted { address, reason } }
     quic::RaftNodeError {
-        Cancelled, Credentials(_), Driver(_), Endpoint(_), Launch(_), Name(_), NodeIdZero, PeerTwice(_),
-        Port { base_port, node }, Stopped, Timing(_),
+        Cancelled, Credentials(_), Driver(_), Endpoint(_), Launch(_), Name(_), NoOperator, NodeIdZero,
+        PeerTwice(_), Port { base_port, node }, Stopped, Timing(_),
     }
     quic::RenewalError {
         Credentials(_), Endpoint(_), OtherIdentity { expected, found }, OtherName { expected, found },
@@ -398,7 +412,11 @@ non_exhaustive! {
     raft::TimingError {
         EmptyRange(_), HeartbeatTooShort(_), TooFewHeartbeats { election, heartbeat }, TooLong(_),
     }
-    state_machine::DatabaseError { Failed(_), Format(_), Gap(_), NotEmpty }
+    session::Release { AtExpiry, UnsafeImmediate }
+    session::SessionSelector { All, Id(_), Of(_) }
+    state_machine::CopyMethod { File, Rows }
+    state_machine::DatabaseError { Failed(_), Format(_), Gap(_), NoDirectory, NotEmpty, Restore(_) }
+    state_machine::DatabaseReader { Audit, Backup, Query, Transfer(_) }
     state_machine::OtherRules {
         Earlier { name, oldest, version }, Name { cluster, own }, Version { latest, name, oldest, version },
     }
@@ -415,6 +433,7 @@ non_exhaustive! {
         Rejoined(_), Suspected(_), Updated(_), VersionMismatch(_), ZoneUnreachable(_),
     }
     swim::Malformed { Kind, Magic, TooLong, Truncated, Update, Version }
+    testing::TestClusterError { Credentials(_), Endpoint(_), PausedClock, System(_) }
     wire::WireError {
         Body { error, kind }, Checksum { expected, found, kind }, Reserved { found }, TooLong { length },
         Version { found },
@@ -424,8 +443,16 @@ non_exhaustive! {
 
 non_exhaustive_variants! {
     config::Joined { Admitted { is_inspected, kept, node, replaces, silent_voters } }
+    kv::Query { Held { from, sessions } }
+    node::Event {
+        DatabaseAdopted { rows, snapshot }, DatabaseUnreadable { reader, reason }, ReaderDropped { reader },
+        Resigning { to, unfitness }, SnapshotRepaired { at }, SnapshotUnrepaired { reason },
+    }
     node::Problem {
-        FollowerBehind { entries, node }, GossipBlocked { address, node }, Unanswered { address, node },
+        DatabaseFull { free_bytes }, DatabaseUnreadable { reader }, FollowerBehind { entries, node },
+        GossipBlocked { address, node }, NoRoomForState { missing_bytes }, OtherCluster { lineage, node },
+        QuorumAwaitsState { node }, Suspended { node }, Unanswered { address, node },
         Unreachable { address, is_heard, node, reason },
     }
+    testing::TestClusterError { Node { error, id }, Size { limit, nodes }, Timeout { waited, what } }
 }

@@ -12,7 +12,7 @@
 //! | `members.rs` | a method, an associated item or an implementation of a trait is gone |
 //!
 //! **A release only adds to these lists.** If this target does not compile, change the library, never a line here.
-//! They cover the releases up to 0.1.3. They leave out the items that were hidden from their first release and that no guide
+//! They cover the releases up to 0.1.4. They leave out the items that were hidden from their first release and that no guide
 //! or example shows, such as the hooks for the simulator.
 //!
 //! The types of fields and the signatures of functions are not checked here, except for the required methods of traits.

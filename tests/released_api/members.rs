@@ -4,7 +4,7 @@
 use core::fmt::{Debug, Display};
 use core::future::Ready;
 use core::hash::Hash;
-use core::ops::{Add, Bound, Sub};
+use core::ops::{Add, Bound, Deref, Sub};
 use core::str::FromStr;
 use core::time::Duration;
 use std::io;
@@ -22,6 +22,9 @@ type ApplyToMetadata = fn(&Command) -> (Result<Outcome, Refusal>, Vec<Delta>);
 type Authorize = fn(&access::Permissions<'_>, &[u8]) -> Result<(), access::Denial>;
 type DecodeBatch = fn(&partition::records::OpaqueBatch) -> io::Result<Vec<partition::records::Record>>;
 type LoadPosition = fn(u32, id::LogIndex) -> Ready<io::Result<Option<client::RecordPosition>>>;
+type MachineOfNode = fn(u64) -> Program;
+type ServeCommand = fn(State) -> state_machine::DatabaseResult<State>;
+type ServeQuery = fn(&State) -> state_machine::DatabaseResult<State>;
 
 /// Names the associated items of each type. A generic method is called with arguments of the listed types, because its
 /// name alone is ambiguous; `_` stands for an argument whose type is fixed.
@@ -35,9 +38,9 @@ macro_rules! members {
 
 /// Names the methods of each trait that have a default. `traits.rs` has the required ones.
 macro_rules! provided {
-    ($($type:ty as $trait:path { $($name:ident),* $(,)? })*) => {
+    ($($type:ty as $trait:path { $($name:ident $(($($argument:ty),*))?),* $(,)? })*) => {
         $(const _: fn() = || {
-            $(let _member = <$type as $trait>::$name;)*
+            $(let _member = <$type as $trait>::$name $(($(any::<$argument>()),*))?;)*
         };)*
     };
 }
@@ -56,8 +59,10 @@ members! {
     access::Authorizer { command, new(Authorize, Authorize), query }
     access::CertificateId { read }
     access::Denial { new(String) }
-    access::Grant { all, new(_, _, String) }
-    access::Permissions<'static> { new, prefixes, require(_, _, _, Bytes) }
+    access::Grant { all, exact(_, _, String), new(_, _, String) }
+    access::Permissions<'static> {
+        names, new, prefixes, require(_, _, _, Bytes), require_name(_, _, _, Bytes),
+    }
     access::Policy { check_revocations, clients, grants_of, revocations }
     access::Principal { name, role }
     access::Sender { new }
@@ -65,22 +70,25 @@ members! {
     client::Client {
         add_member, attach, back_up(_, &mut Vec<u8>, _), back_up_to_file, cancel_join, certificate_reloader,
         change_members, close, cluster_health, compare_and_set(_, Bytes, _, Bytes), count, create_token,
-        delete(_, Bytes), entries, explain, follow, from_file(PathBuf), get(_, Bytes), hand_over, health,
-        instances, leader, lease, lock, lock_places, machine, members, members_of_any_node, metadata, open,
-        open_session, order, pending_joins, policy, propose, propose_metadata, put(_, Bytes, Bytes), query,
-        query_local, raise_feature_level, raise_feature_level_to, range, record, reinstate, renewal, request,
-        restrict, revoke, revoke_token, scan, sign_pending_joins, sign_waiting, snapshot,
-        state_machine_status, status, tokens, transact, transfer_leadership, typed::<State>, unrestrict,
-        version(_, Bytes), wait_applied, watch, watch_election, watch_instances, watch_metadata, watch_query,
-        with_prefix, write_flight,
+        database::<Program>, delete(_, Bytes), end_sessions, entries, expect_lineage, explain, follow,
+        from_file(PathBuf), get(_, Bytes), grant, hand_over, has_seen, health, instances, leader, lease, lock,
+        lock_places, machine, members, members_of_any_node, metadata, open, open_session, order, own_grants,
+        pending_joins, policy, propose, propose_metadata, put(_, Bytes, Bytes), query, query_local,
+        raise_feature_level, raise_feature_level_to, range, record, reinstate, renewal, request, restrict,
+        revoke, revoke_token, scan, sessions, shutdown, sign_pending_joins, sign_waiting, snapshot,
+        stale_tokens, state_machine_status, status, tokens, transact, transfer_leadership, typed::<State>,
+        unrestrict, version(_, Bytes), wait_applied, watch, watch_election, watch_instances, watch_metadata,
+        watch_query, with_prefix, with_timeout, withdraw, write_flight,
     }
+    client::ClientError { denial }
     client::ClientMachine { new, session }
-    client::ClientSession { client, end, id, propose, renew, transact, typed::<State> }
+    client::ClientSession { client, database::<Program>, end, id, propose, renew, transact, typed::<State> }
+    client::ConsumeFailure { denial }
     client::Consumed { decode }
     client::Consumer {
         delete_before, find_offset(_, fn(&partition::replica::io::Batch) -> bool), go_on, is_checked,
-        new(_, String, _, _), next, next_batches, next_within, offset_at, offsets, partition, position,
-        resume(_, String, _), seek, skip_to_valid,
+        new(_, String, _, _), next, next_batches, next_within, offset_at, offset_at_time, offsets, partition,
+        position, resume(_, String, _), seek, skip_to_valid,
     }
     client::Group {
         commit_before, finish_before, has_uncommitted, has_work, is_at_end, is_committing, join, partitions,
@@ -90,7 +98,7 @@ members! {
         close, commit, commit_before, commit_with, finish, finish_before, join(_, _, String, _),
         join_with(_, _, String, _), lag, news, next, next_before_end, owns, partitions, subscribe,
     }
-    client::GroupFailure { is_temporary }
+    client::GroupFailure { denial, is_temporary }
     client::GroupKeys {
         all_positions, decode_member, decode_position, fence, members, new, parse, position, positions, store,
     }
@@ -107,33 +115,40 @@ members! {
     client::Nodes { new, prefer, set_members, set_own }
     client::Numbers { RENEWAL, answered, begin, end, new, ticket, time }
     client::PartitionCall { answered, begin, deadline, extend, new, not_sent }
+    client::PartitionError { denial }
     client::PartitionManager {
-        add_partitions, cancel_plan, configure_topic, create_topic, delete_topic, explain, has_nodes,
-        look(_, fn(&partition::metadata::Metadata)), news, number, open, partition_for, partitions, plan,
-        progress, register_format(_, _, DecodeBatch), ring, route, set_draining, start_plan, subscribe,
+        add_partitions, cancel_plan, configure_topic, create_topic, delete_records, delete_topic, explain,
+        has_nodes, look(_, fn(&partition::metadata::Metadata)), news, number, open, partition_for, partitions,
+        plan, progress, register_format(_, _, DecodeBatch), ring, route, set_draining, start_plan, subscribe,
         wait_for_nodes, with_metadata(_, fn(&partition::metadata::Metadata)),
     }
     client::Place { answered, change, changed, entered, entry, key, leave, new, query, removal, removed }
+    client::ProduceFailure { denial }
     client::Producer { new(_, String, _), send, send_batch, send_to }
     client::Queue { prefix }
     client::Reader { answered, is_checked, new, position, request, resume }
     client::RecordPosition { before, cluster, new, offset, partition }
     client::Stamps { ended, new, next }
     client::TypedClient<'static, State> { apply, apply_indexed, query, query_local, watch }
+    client::TypedClient<'static, typed::OnDatabase<Program>> {
+        apply, apply_indexed, query, query_local, watch,
+    }
     client::Watch { after, next }
     client::WatchPosition { after, answered, new, query }
     config::ClientFile { is_at, new, read, write }
     config::Joined { node }
     config::NodeFile {
-        addresses, back_up(_, Program, _), check_backup(_, &driver::backup::Backup<io::Empty>), data_state,
-        effective, has_lost_its_data, read, remember_members, restore(_, Program, _),
+        abandon_restore, addresses, adopt_backup::<io::Empty>, back_up(_, Program, _), begin_restore,
+        check_backup(_, &driver::backup::Backup<io::Empty>), data_state, direct, effective, has_lost_its_data,
+        lineage, read, remember_lineage, remember_members, restore(_, Program, _),
         restore_backup(_, driver::backup::Backup<io::Empty>), start(_, Program, Program),
         verify_database(_, Program),
     }
     config::NodeFileError { exit_code, needs_correction }
     config::NodeFolder {
-        as_learner, check_token, confirmed_state, ensure_member, file, found, join, open(PathBuf),
-        restore(_, driver::backup::Backup<io::Empty>, _), state, with_rack(_, String),
+        abandon_restore, as_learner, begin_restore, check_token, confirmed_state, ensure_member, file, found,
+        join, open(PathBuf), restore(_, driver::backup::Backup<io::Empty>, _), reusing_authority, state,
+        with_rack(_, String),
     }
     config::Settings { credentials, effective, parse, runnable }
     config::TlsPaths { files }
@@ -157,8 +172,9 @@ members! {
     driver::ThreadDisk { start(Program) }
     driver::TokioClock { start }
     driver::backup::Backup<io::Empty> {
-        address, at, check_database, open, owner, preview, read, restore(_, &mut Program),
-        restore_to(_, &Program, fn(Program) -> _), survivor, verify, with_database,
+        address, at, check_database, for_machine(_, &mut Program), independent, is_independent, open, owner,
+        preview, read, restore(_, &mut Program), restore_to(_, &Program, fn(Program) -> _), survivor, verify,
+        with_database,
     }
     driver::backup::BackupFile<Program> { finish }
     driver::backup::BackupFile<driver::SystemFolder> { create }
@@ -211,31 +227,41 @@ members! {
     kv::WithMap<Program> { machine, machine_since, map, map_since, new }
     ledger::ClusterState {
         apply(_, _, _, fn(&[u8]) -> Bytes), apply_change, apply_to(_, _, _, &mut Program), directory, id,
-        metadata, metadata_snapshot, policy, restore, rules, sessions, snapshot, time,
+        lineage, metadata, metadata_snapshot, policy, restore, rules, sessions, snapshot, time,
     }
     node::BackgroundJob { failed, run, run_while(_, fn() -> bool), uses_state_machine }
     node::Config { new, validate }
-    node::Durable { address_of, apply, check, metadata, refers_to_database, survive, survive_at }
-    node::ForcedRecovery { holdings }
+    node::Durable {
+        address_of, apply, check, metadata, refers_to_database, resume, superseded, survive, survive_at,
+    }
+    node::ForcedRecovery { holdings, lineage, policy }
     node::Halt { needs_correction }
     node::Health { alarms }
     node::Image { node, restore(_, Program), taken_at }
     node::Input { announced_sender, sender, upkeep_done }
     node::Job { run }
     node::Limits { NAME_CACHE_TIME }
+    node::Lineage { cluster, continues }
     node::Message { lane }
     node::Node<Program> {
         accepts_only_deletions, assert_invariants, commands_waiting, first_entry, gossip, halted,
-        has_committed_in_its_term, has_left, health, image, indexes, is_in_state_machine, log_bytes,
+        has_committed_in_its_term, has_left, health, image, indexes, is_in_state_machine, lineage, log_bytes,
         machine_status, membership, metadata, offload, overhear, policy, poll_job, poll_upkeep, read_lease,
         replicas, room_is_back, rules_in_force, sessions, snapshot_bytes_received, standing, start,
         state_machine, status, take_background_job, take_job, take_said,
     }
+    node::NodeInput { gossip, leave, link, message, request(_, access::Sender, _), unreachable, wall_clock }
+    node::NodeJob { run, run_while(_, fn() -> bool), uses_state_machine }
+    node::NodeMachine<Program> { finish, id, new, start }
+    node::OpaqueMessage { decode, encode, lane }
+    node::OpaqueReply { decode, encode }
+    node::OpaqueRequest { decode, encode }
     node::Problem { KINDS, kind, peer }
     node::Reply { bulk }
-    node::Request { scrub_rate, snapshot }
+    node::Request { priority, scrub_rate, snapshot }
     node::StartError { needs_correction }
     node::Status { check_ready }
+    node::StoreTask { run::<dyn driver::Storage> }
     partition::HashRing {
         add_node, add_nodes(_, Vec<_>), assign_bounded, diff, get_partition_owner, is_empty, len, new, nodes,
         owner, remove_node, replicas,
@@ -254,7 +280,8 @@ members! {
     partition::log::Stored { new, push(_, &partition::log::Entry<u8>), replica }
     partition::metadata::Metadata {
         all_partitions, apply, check, feature_level, judge, last_plan, leaderless, leaderless_count, node,
-        nodes, partition, partitions, partitions_of, plan, replay, topic, topic_named, topics,
+        nodes, partition, partitions, partitions_lost_with(_, _, fn(id::NodeId) -> bool), partitions_of, plan,
+        replay, topic, topic_named, topics,
     }
     partition::metadata::Partition { adding, holding, keeps_everything, min_in_sync }
     partition::metadata::command::Registration { new }
@@ -281,12 +308,13 @@ members! {
     partition::replicas::io::PartitionRequestError { is_ambiguous }
     partition::retention::Chunks { are_known, begin, clear, latest, push, trim, truncate, were_written_by }
     quic::Authority {
-        exists, for_simulation, generate, issue, issue_files, issue_named, name, protect, read, write,
+        exists, for_simulation, generate, has_root, issue, issue_files, issue_named, name, protect, read,
+        write,
     }
     quic::CertificateReloader { follow, renew }
     quic::ClusterHealth { is_healthy }
     quic::CredentialFiles { read, single }
-    quic::Credentials { expires, identity, read, sender, trusted_by, trusting, verify }
+    quic::Credentials { expires, identity, read, sender, trusted_by, trusting, verify, write }
     quic::Environment { for_client, on, system, with_entropy, with_resolver(_, Program) }
     quic::Identity { of }
     quic::JoinConfig { enroll, new }
@@ -300,10 +328,11 @@ members! {
     }
     quic::QuicTransport { certificate_reloader, renewal, start(_, _, Vec<_>, _, _, _), with_gossip }
     quic::RaftNode {
-        certificate_reloader, client, from_file(PathBuf, Program), handle, health, new, recorder, renewal,
-        shutdown, status, stopped, wait_ready, watched, with_memory(_, Program, _),
-        with_state_machine(_, Program),
+        builder, certificate_reloader, client, client_as, from_file(PathBuf, Program), handle, health, new,
+        operator_client, reachability, recorder, renewal, set_priority, shutdown, status, stop, stopped,
+        wait_ready, watched, with_memory(_, Program, _), with_state_machine(_, Program),
     }
+    quic::RaftNodeBuilder { bind_address, memory, start::<Program> }
     quic::RaftNodeError { exit_code, needs_correction }
     quic::SwimNode {
         address, certificate_reloader, datagrams_dropped, describe, events, id, leave, lifecycle, members,
@@ -340,13 +369,19 @@ members! {
     }
     state_machine::ApplyError { new(String) }
     state_machine::Context { new }
+    state_machine::Deadline { has_passed }
     state_machine::Decoded { swap(_, &mut u8), value::<u8> }
     state_machine::Decoder { decode, new(fn(u16, &[u8]) -> Result<u8, state_machine::RestoreError>) }
     state_machine::Frozen { appending(fn(&mut Vec<u8>)), new(fn() -> Bytes), write }
+    state_machine::ReceivedFile<'static> { name, rename_to }
     state_machine::Rules { check, formerly(_, String), name, new(String, _), versions }
     state_machine::RulesInForce { new(String, _) }
     state_machine::SnapshotFormat { decode::<u8>, encode(_, &u8) }
-    state_machine::Stored { journal_bytes, open(Program), transfer_rate }
+    state_machine::Stored {
+        directory(_, PathBuf), folder(_, Program), journal_bytes, last_index, open(Program),
+        open_with_import(Program, Program, _), query_timeout, release_reserve(PathBuf), reserve_bytes,
+        transfer_rate,
+    }
     swim::Caution { ALL, NONE }
     swim::Config { new, validate }
     swim::Epoch { at_start, generation, incarnation, is_plausible, new, next, value }
@@ -357,33 +392,44 @@ members! {
         metadata, record, relocate, size, start, stats, suspicions, table_bytes, work,
     }
     swim::Timing { LAN, LOCAL, WAN, validate }
+    testing::TestCluster {
+        address, authority, builder, client, crash, data_dir, deploy(_, MachineOfNode), external_client, heal,
+        isolate, leader, node, restart, shutdown, start(_, fn() -> Program), stop, take, wait_ready,
+    }
+    testing::TestClusterBuilder { configure(_, fn(&mut node::Config)), start(_, MachineOfNode) }
     time::Instant { ORIGIN, as_nanos, from_nanos, saturating_since }
-    time::WallSeconds { UNKNOWN, plus, unix }
+    time::WallSeconds { UNKNOWN, from_unix, plus, unix }
     typed::Typed<State> { command, new, query_of, state }
     wire::Frame { encode }
 }
 
 provided! {
     Program as driver::Disk { close, regains_room, run, submit_while_idle, upkeep, verify_at_next_start }
-    Program as driver::Folder { run, sync_name, wait_for_jobs, write_synced }
-    Program as driver::Observer<Program> { input, output, panicked, settled, timeout }
+    Program as driver::Folder { free_bytes, run, sync_name, wait_for_jobs, write_synced }
+    Program as driver::Observer<Program> { input, output, panicked, settled, stopped, timeout }
     Program as driver::Storage {
         detach_saver, finish, read_all, regains_room, tidy, upkeep, verify_at_next_start,
     }
-    Program as driver::Transport { close, failed, set_policy }
+    Program as driver::Transport { close, failed, set_lineage, set_policy }
     Program as payload::Disguise { text }
     Program as state_machine::Database {
-        authorizer, deadline_reached, grows, next_deadline, raised, recovered, rules, session_ended, waits,
+        authorizer, clear_as, copy_method, deadline_reached, grows, initialize, insert_as, install_file,
+        next_deadline, raised, recovered, reusable_bytes, rules, session_ended, sync_commits, waits,
     }
     Program as state_machine::StateMachine {
         apply_in, authorizer, changed_keys, deadline_reached, decoder, exchange, freeze, freeze_query, grows,
         is_larger_than, next_deadline, query_again, query_in, raised, recorded_hashes, recovered, restore_as,
         rules, runs_inline, session_ended, stored, try_apply, verifier, waits_for,
     }
+    Program as state_machine::View { file_length, query_until, read_file, rows_as }
+    Program as typed::DatabaseApi {
+        decode_command, decode_query, decode_watch, encode_command, encode_query, keeps_waiting,
+        needs_version, serve_command(_, _, ServeCommand), serve_query(_, ServeQuery),
+    }
     State as typed::Replicated {
         apply_untyped, authorize_command, authorize_query, deadline_reached, is_long_query,
-        keys_changed_after, load, max_depth, needs, next_deadline, query_in, raised, rules, runs_inline, save,
-        session_ended, snapshot_format, try_apply, waits, watched_prefix,
+        keys_changed_after, load, max_depth, needs, next_deadline, query_in, raised, restored, rules,
+        runs_inline, save, session_ended, snapshot_format, try_apply, waits, watched_prefix,
     }
 }
 
@@ -393,26 +439,28 @@ implementations! {
     Clone { quic::Credentials }
     Debug {
         access::Authorizer, access::CertificateId, access::Principal, client::GroupOptions, client::Lease,
-        node::Node<Program>, quic::Credentials, quic::JoinToken, quic::RaftNode, quic::SwimNode, raft::Raft,
-        swim::Swim,
+        node::Node<Program>, node::NodeJob, quic::Credentials, quic::JoinToken, quic::RaftNode,
+        quic::SwimNode, raft::Raft, swim::Swim, testing::TestCluster, testing::TestClusterBuilder,
     }
     Default {
         access::Authorizer, client::GroupOptions, client::GroupSettings, client::PartitionSettings,
-        client::ProducerSettings, node::Limits, node::Partitioning, partition::controller::Settings,
-        partition::log::Logs<Bytes>, partition::metadata::Metadata, partition::planner::steps::Limits,
-        partition::replica::Settings, partition::replicas::Settings, quic::ConnectionLimits, quic::RaftConfig,
-        quic::SwimConfig, raft::Flow, raft::Timing, shared_map::SharedMap<u8, u8>, state_machine::Context,
-        state_machine::QueryContext, state_machine::Rules, typed::Typed<State>,
+        client::ProducerSettings, driver::Meter, node::Limits, node::Partitioning,
+        partition::controller::Settings, partition::log::Logs<Bytes>, partition::metadata::Metadata,
+        partition::planner::steps::Limits, partition::replica::Settings, partition::replicas::Settings,
+        quic::ConnectionLimits, quic::RaftConfig, quic::SwimConfig, raft::Flow, raft::Timing,
+        shared_map::SharedMap<u8, u8>, state_machine::Context, state_machine::QueryContext,
+        state_machine::Rules, typed::Typed<State>,
     }
-    Deserialize<'static> { access::CertificateId, shared_map::SharedMap<u8, u8> }
+    Deref<Target = node::Node<Program>> { node::NodeMachine<Program> }
+    Deserialize<'static> { access::CertificateId, access::Grant, shared_map::SharedMap<u8, u8> }
     Display {
         access::Access, access::CertificateId, access::Grant, access::Principal, access::Resource,
         access::Revocation, client::Discontinuity, config::ConfigError, driver::backup::Gap,
         flight::Difference, flight::Reason, formation::VoterSet, id::BootId, id::ClusterId, id::ClusterName,
         id::LeaderEpoch, id::LogIndex, id::NodeEpoch, id::NodeId, id::Offset, id::PartitionEpoch,
         id::PartitionId, id::PeerName, id::ProducerId, id::ReadId, id::RequestId, id::Term, id::Token,
-        id::TopicId, id::WriteId, node::PendingJoin, partition::retention::Retention, quic::Identity,
-        quic::JoinToken, raft::Role, swim::Epoch, swim::Lifecycle, swim::State, time::Instant,
+        id::TopicId, id::WriteId, node::Lineage, node::PendingJoin, partition::retention::Retention,
+        quic::Identity, quic::JoinToken, raft::Role, swim::Epoch, swim::Lifecycle, swim::State, time::Instant,
     }
     Eq { partition::HashRing, partition::log::Logs<Bytes>, shared_map::SharedMap<u8, u8> }
     From<[u8; 16]> { access::CertificateId }
@@ -426,18 +474,26 @@ implementations! {
     From<id::PeerName> { String }
     From<io::Error> { quic::OnlineBackupError, state_machine::ApplyError }
     From<node::Caller> { access::Principal, access::Sender }
+    From<node::Message> { node::OpaqueMessage }
+    From<node::OpaqueMessage> { node::Message }
+    From<node::OpaqueReply> { node::Reply }
+    From<node::OpaqueRequest> { node::Request }
+    From<node::Reply> { node::OpaqueReply }
+    From<node::Request> { node::OpaqueRequest }
     From<partition::replica::io::ProduceError> { partition::replicas::io::PartitionRequestError }
     FromIterator<(u8, u8)> { shared_map::SharedMap<u8, u8> }
     FromStr {
         access::CertificateId, access::Principal, access::Resource, id::ClusterName, id::PeerName,
-        quic::JoinToken,
+        node::Lineage, quic::JoinToken,
     }
     Hash { partition::replica::Replica }
     Iterator { flight::Chunks<flight::Steps>, flight::Steps }
     PartialEq {
         partition::HashRing, partition::log::Logs<Bytes>, quic::Credentials, shared_map::SharedMap<u8, u8>,
     }
-    Serialize { access::CertificateId, partition::metadata::Metadata, shared_map::SharedMap<u8, u8> }
+    Serialize {
+        access::CertificateId, access::Grant, partition::metadata::Metadata, shared_map::SharedMap<u8, u8>,
+    }
     Sub<Duration> { time::Instant }
     TryFrom<String> { id::ClusterName, id::PeerName }
     TryFrom<Vec<id::NodeId>> { formation::VoterSet }
@@ -448,12 +504,14 @@ implementations! {
     driver::Observer<Program> {
         (), (Program, Program), Option<Program>, driver::Meter, driver::Watcher, driver::recorder::Recorder,
     }
-    driver::Storage { driver::RedbStorage, driver::Salvage<Program>, driver::SegmentStorage<Program> }
+    driver::Storage {
+        driver::RedbStorage, driver::Salvage<Program>, driver::SegmentStorage<Program>, node::MemoryStorage,
+    }
     driver::Transport { quic::QuicTransport }
     io::Write { driver::backup::BackupFile<Program> }
     machine::Machine {
-        client::ClientMachine, client::Group, formation::Formation, node::Node<Program>, raft::Raft,
-        swim::Swim,
+        client::ClientMachine, client::Group, formation::Formation, node::Node<Program>,
+        node::NodeMachine<Program>, raft::Raft, swim::Swim,
     }
     quic::Resolver { quic::SystemResolver }
     state_machine::StateMachine {

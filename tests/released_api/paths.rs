@@ -38,8 +38,8 @@ root_paths! {
 
 paths! {
     access {
-        ACCESS_CONTROL, Access, Authorizer, CertificateId, Denial, Grant, ParseError, Permissions, Policy,
-        PolicyError, Principal, Resource, Revocation, Sender,
+        ACCESS_CHANGES, ACCESS_CONTROL, Access, Authorizer, CertificateId, Denial, DenialKind, Grant,
+        ParseError, Permissions, Policy, PolicyError, Principal, Resource, Revocation, Sender,
     }
     client {
         Answered, Call, Client, ClientConfig, ClientError, ClientInput, ClientMachine, ClientOutput,
@@ -49,8 +49,8 @@ paths! {
         LockPlace, MetadataEvent, Namespace, NewTopic, Next, Nodes, Numbers, Offsets, Ordered, PartitionCall,
         PartitionError, PartitionManager, PartitionSettings, Place, ProduceFailure, Producer,
         ProducerSettings, Queue, RECIPE_PREFIX, Reader, ReaderStep, RecordPosition, Recorded, Route, RouteBy,
-        Rule, Stamps, StartAt, TokenError, TopicChanges, TypedClient, Unanswered, Watch, WatchPosition,
-        Written,
+        Rule, SessionPlace, SessionStatus, Stamps, StartAt, TokenError, TopicChanges, TypedClient, Unanswered,
+        Watch, WatchPosition, Written,
     }
     config {
         ClientFile, ConfigError, DataState, FolderError, FolderState, GossipSettings, Joined, NodeFile,
@@ -91,8 +91,10 @@ paths! {
     guide::coordination {}
     guide::damage {}
     guide::driving {}
+    guide::embedding {}
     guide::examples {}
     guide::examples::counter {}
+    guide::examples::http_service {}
     guide::examples::jobs {}
     guide::examples::one_active {}
     guide::examples::own_loop {}
@@ -114,6 +116,7 @@ paths! {
     guide::performance {}
     guide::simulating {}
     guide::state_machine {}
+    guide::state_machine_reference {}
     guide::state_on_disk {}
     guide::troubleshooting {}
     guide::upgrading {}
@@ -133,10 +136,12 @@ paths! {
     node {
         BackgroundJob, CallId, Caller, Config, Difference, Durable, Event, ForcedRecovery, Gossip,
         GossipMember, GossipStatus, Halt, Health, Holdings, Image, Input, Integrity, Job, JoinStage, Lane,
-        Life, LimitError, Limits, LinkState, MachineStatus, MemberStatus, Members, Message, Node, NotReady,
-        Notice, Outdated, Output, Parcel, Part, Partitioning, Peer, PeerStatus, PendingJoin, Problem,
-        RaftStatus, Rejection, Reply, Request, Said, SnapshotMessage, SnapshotMeta, StartError,
-        StateMachineFailure, Stats, Status, Survivor, Transfer, WriteBatch,
+        Life, LimitError, Limits, Lineage, LineageError, LinkState, MachineStatus, MemberStatus, Members,
+        MemoryStorage, Message, Node, NodeInput, NodeJob, NodeMachine, NodeOutput, NotReady, Notice,
+        OpaqueMessage, OpaqueReply, OpaqueRequest, Outdated, Output, Owner, Parcel, Part, Partitioning, Peer,
+        PeerStatus, PendingJoin, Problem, RaftStatus, Rejection, Reply, Request, Said, SnapshotMessage,
+        SnapshotMeta, SnapshotSaver, StartError, StateMachineFailure, Stats, Status, Storage, StorageError,
+        StoreTask, Superseded, Survivor, Transfer, Unfitness, WriteBatch,
     }
     partition { HashRing, Moved, PlacementVersion, RackPolicy, Rendezvous, RingError, RingNode }
     partition::controller {
@@ -197,10 +202,12 @@ paths! {
     proto::node {
         BackgroundJob, CallId, Caller, Config, Difference, Durable, Event, ForcedRecovery, Gossip,
         GossipMember, GossipStatus, Halt, Health, Holdings, Image, Input, Integrity, Job, JoinStage, Lane,
-        Life, LimitError, Limits, LinkState, MachineStatus, MemberStatus, Members, Message, Node, NotReady,
-        Notice, Outdated, Output, Parcel, Part, Partitioning, Peer, PeerStatus, PendingJoin, Problem,
-        RaftStatus, Rejection, Reply, Request, Said, SnapshotMessage, SnapshotMeta, StartError,
-        StateMachineFailure, Stats, Status, Survivor, Transfer, WriteBatch,
+        Life, LimitError, Limits, Lineage, LineageError, LinkState, MachineStatus, MemberStatus, Members,
+        MemoryStorage, Message, Node, NodeInput, NodeJob, NodeMachine, NodeOutput, NotReady, Notice,
+        OpaqueMessage, OpaqueReply, OpaqueRequest, Outdated, Output, Owner, Parcel, Part, Partitioning, Peer,
+        PeerStatus, PendingJoin, Problem, RaftStatus, Rejection, Reply, Request, Said, SnapshotMessage,
+        SnapshotMeta, SnapshotSaver, StartError, StateMachineFailure, Stats, Status, Storage, StorageError,
+        StoreTask, Superseded, Survivor, Transfer, Unfitness, WriteBatch,
     }
     proto::partition { HashRing, Moved, PlacementVersion, RackPolicy, Rendezvous, RingError, RingNode }
     proto::partition::controller {
@@ -248,8 +255,8 @@ paths! {
     proto::rng { Seed, Stream }
     proto::session {
         ANSWERS_MAX, ANSWER_BYTES_MAX, Applied, ClusterTime, ENDED_AT_ONCE, LEASES, LEASES_MAX, LIFETIMES,
-        NO_RECORD, Ordered, Proposal, SESSIONS_END, SESSIONS_MAX, Sessions, TIMERS, Ticket, caller_in,
-        command_in, reseal, seal_listing, time_in,
+        NO_RECORD, Ordered, Proposal, Release, SESSIONS_END, SESSIONS_MAX, SessionSelector, Sessions, TIMERS,
+        Ticket, caller_in, command_in, reseal, seal_listing, time_in,
     }
     proto::shared_map { SharedMap }
     proto::swim {
@@ -272,10 +279,11 @@ paths! {
         Lease, LockGuard, LockPlace, MalformedToken, MemberHealth, MemoryBudget, MetadataEvent, NewTopic,
         News, NodeBuilder, Offsets, OnlineBackupError, Ordered, PartitionError, PartitionManager,
         PartitionSettings, Parts, ProduceFailure, Producer, ProducerSettings, QuicTransport, RECIPE_PREFIX,
-        RaftConfig, RaftNode, RaftNodeError, Recorded, Renewal, RenewalError, Resolver, Route, RouteBy,
-        Running, RunningNode, Seams, SharedSettings, StartAt, StopObstacle, SwimConfig, SwimNode,
-        SwimNodeError, SystemResolver, TokenError, TokenStatus, TopicChanges, TransportError, TypedClient,
-        Watch, Welcome, Written, development_authority, quinn, rcgen, resolve, rustls, system_entropy,
+        RaftConfig, RaftNode, RaftNodeBuilder, RaftNodeError, Reachability, Recorded, Renewal, RenewalError,
+        Resolver, Route, RouteBy, Running, RunningNode, Seams, SharedSettings, StartAt, StopObstacle,
+        SwimConfig, SwimNode, SwimNodeError, SystemResolver, TokenError, TokenStatus, TopicChanges,
+        TransportError, TypedClient, Watch, Welcome, Written, development_authority, quinn, rcgen, resolve,
+        rustls, system_entropy,
     }
     raft {
         BIRTH, Ballot, Body, Change, ChangeError, Content, Decline, Entry, Flow, FlowError, HardState, Image,
@@ -286,22 +294,24 @@ paths! {
     rng { Seed, Stream }
     session {
         ANSWERS_MAX, ANSWER_BYTES_MAX, Applied, ClusterTime, ENDED_AT_ONCE, LEASES, LEASES_MAX, LIFETIMES,
-        NO_RECORD, Ordered, Proposal, SESSIONS_END, SESSIONS_MAX, Sessions, TIMERS, Ticket, caller_in,
-        command_in, reseal, seal_listing, time_in,
+        NO_RECORD, Ordered, Proposal, Release, SESSIONS_END, SESSIONS_MAX, SessionSelector, Sessions, TIMERS,
+        Ticket, caller_in, command_in, reseal, seal_listing, time_in,
     }
     shared_map { SharedMap }
     state_machine {
-        ApplyError, Context, Database, DatabaseError, DatabaseResult, Decoded, Decoder, Frozen, Hashes,
-        History, JournalChange, OtherRules, QueryContext, Replicated, RestoreError, Rules, RulesInForce,
-        SharedMap, SnapshotFormat, StateGap, StateMachine, Stored, Typed, View,
+        ApplyError, Context, CopyMethod, Database, DatabaseApi, DatabaseError, DatabaseReader, DatabaseResult,
+        DatabaseUsage, Deadline, Decoded, Decoder, Frozen, Hashes, History, JournalChange, OnDatabase,
+        OtherRules, QueryContext, ReceivedFile, Replicated, RestoreError, Rules, RulesInForce, SharedMap,
+        SnapshotFormat, StateGap, StateMachine, Stored, Typed, View,
     }
     swim {
         Answer, CallId, Card, Caution, Config, ConfigError, DialFailure, Epoch, Event, IdConflictPolicy,
         Input, Kind, Known, Lifecycle, METADATA_INLINE_MAX, METADATA_MAX, Malformed, Member, Output, Question,
         Record, Start, State, Stats, Swim, Target, Timing, VERSION, WallSeconds,
     }
+    testing { TestCluster, TestClusterBuilder, TestClusterError }
     time { Instant, WALL_ORIGIN_UNIX, WallSeconds }
-    typed { Replicated, SnapshotFormat, Typed }
+    typed { DatabaseApi, OnDatabase, Replicated, SnapshotFormat, Typed }
     wire { Decoded, FRAME_BYTES_MAX, Frame, HEADER_BYTES, VERSION, WireError, decode }
     wire::codec {
         CodecError, STATE_BYTES_MAX, VALUE_BYTES_MAX, decode, decode_borrowed, decode_prefix, decode_state,
@@ -346,7 +356,9 @@ same_types! {
     driver::watch::Watcher = driver::Watcher;
     formation::Standing = formation::FormationState;
     ledger::Ledger = ledger::ClusterState;
+    node::Owner = driver::Owner;
     node::Parcel = node::SnapshotMeta;
+    node::StorageError = driver::StorageError;
     node::Survivor = node::ForcedRecovery;
     node::Transfer = node::SnapshotMessage;
     partition::controller::Beat = partition::controller::Heartbeat;
@@ -442,16 +454,27 @@ same_types! {
     proto::node::Life = node::Life;
     proto::node::LimitError = node::LimitError;
     proto::node::Limits = node::Limits;
+    proto::node::Lineage = node::Lineage;
+    proto::node::LineageError = node::LineageError;
     proto::node::LinkState = node::LinkState;
     proto::node::MachineStatus = node::MachineStatus;
     proto::node::MemberStatus = node::MemberStatus;
     proto::node::Members = node::Members;
+    proto::node::MemoryStorage = node::MemoryStorage;
     proto::node::Message = node::Message;
     proto::node::Node<Program> = node::Node<Program>;
+    proto::node::NodeInput = node::NodeInput;
+    proto::node::NodeJob = node::NodeJob;
+    proto::node::NodeMachine<Program> = node::NodeMachine<Program>;
+    proto::node::NodeOutput = node::NodeOutput;
     proto::node::NotReady = node::NotReady;
     proto::node::Notice = node::Notice;
+    proto::node::OpaqueMessage = node::OpaqueMessage;
+    proto::node::OpaqueReply = node::OpaqueReply;
+    proto::node::OpaqueRequest = node::OpaqueRequest;
     proto::node::Outdated = node::Outdated;
     proto::node::Output = node::Output;
+    proto::node::Owner = driver::Owner;
     proto::node::Parcel = node::SnapshotMeta;
     proto::node::Part = node::Part;
     proto::node::Partitioning = node::Partitioning;
@@ -470,8 +493,12 @@ same_types! {
     proto::node::StateMachineFailure = node::StateMachineFailure;
     proto::node::Stats = node::Stats;
     proto::node::Status = node::Status;
+    proto::node::StorageError = driver::StorageError;
+    proto::node::StoreTask = node::StoreTask;
+    proto::node::Superseded = node::Superseded;
     proto::node::Survivor = node::ForcedRecovery;
     proto::node::Transfer = node::SnapshotMessage;
+    proto::node::Unfitness = node::Unfitness;
     proto::node::WriteBatch = node::WriteBatch;
     proto::partition::HashRing = partition::HashRing;
     proto::partition::Moved = partition::Moved;
@@ -629,6 +656,8 @@ same_types! {
     proto::session::ClusterTime = session::ClusterTime;
     proto::session::Ordered = session::Ordered;
     proto::session::Proposal = session::Proposal;
+    proto::session::Release = session::Release;
+    proto::session::SessionSelector = session::SessionSelector;
     proto::session::Sessions = session::Sessions;
     proto::session::Ticket = session::Ticket;
     proto::shared_map::SharedMap<u8, u8> = shared_map::SharedMap<u8, u8>;
@@ -699,6 +728,7 @@ same_types! {
     quic::Watch = client::Watch;
     raft::Standing = raft::SoftState;
     state_machine::History<u8> = history::History<u8>;
+    state_machine::OnDatabase<Program> = typed::OnDatabase<Program>;
     state_machine::SharedMap<u8, u8> = shared_map::SharedMap<u8, u8>;
     state_machine::Typed<State> = typed::Typed<State>;
     swim::WallSeconds = time::WallSeconds;

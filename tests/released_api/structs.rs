@@ -234,40 +234,47 @@ exhaustive! {
 }
 
 non_exhaustive! {
-    access::Grant { access, prefix, resource }
+    access::Grant { access, is_exact, prefix, resource }
     access::Permissions<'static> { caller, grants, session, version }
     access::Sender { certificate, principal }
-    client::GroupOptions { poll_interval_max, records_max, settings }
+    client::GroupOptions { poll_interval_max, records_max, settings, stops_at_deletion }
     client::LockPlace { description, holds, is_shared, token }
-    config::ClientFile { addresses, credentials }
-    config::NodeFile { authority, founds, path, runnable, scrub_rate, settings }
+    client::SessionPlace { is_waiting, name, queue }
+    client::SessionStatus { description, id, is_ended, keys, lifetime, owner, places, remaining }
+    config::ClientFile { addresses, credentials, lineage }
+    config::NodeFile { authority, founds, path, priority, runnable, scrub_rate, settings }
     config::RestoreOptions { address, authority, node }
     driver::Leadership { leader, term }
-    driver::Survey { corrected_bits, sizes }
+    driver::Survey { corrected_bits, has_dead_damage, sizes }
     driver::backup::Gap { end, first, partition, reason, topic }
-    driver::backup::Report { contents, deleted_topics, gaps }
+    driver::backup::Report { contents, deleted_topics, gaps, partitions_elsewhere }
     driver::meter::Metric { is_counter, meaning, name, section }
     flight::Flight { image, payloads, reason, steps }
     node::Difference { after, leader, leader_supports, node, supports, until, version }
     node::Health {
-        apply_lag, integrity, is_state_near_limit, pending_joins, problems, ready, state_bytes,
-        state_bytes_fetched, state_bytes_sent, unreadable_state, write_time,
+        apply_lag, database, integrity, is_state_near_limit, lineage, pending_joins, priority, problems,
+        ready, state_bytes, state_bytes_fetched, state_bytes_sent, unfitness, unreadable_state, write_time,
     }
     node::Integrity { damaged_batches, passes, remaining_bytes, repaired_batches, scrub_rate, scrubbed_bytes }
     node::MachineStatus { address_conflicts, applied, difference, in_force, rules, snapshot, waits_for }
     node::PendingJoin { address, node, replaces, stage }
     node::StateMachineFailure { index, is_restoring, message, version }
+    node::Superseded { by, witness }
     partition::records::OpaqueBatch { bytes, count, format }
     partition::replica::Extent { durable, end, start }
     partition::replica::View { min_in_sync, partition, retention }
-    partition::upkeep::Scrubbed { bytes, damaged, ends_pass, has_suspects, remaining_bytes, wants_snapshot }
-    quic::ClusterHealth { leader, leaderless, members, pending_joins, under_replicated }
+    partition::upkeep::Scrubbed {
+        bytes, damaged, ends_pass, has_suspects, is_snapshot_damaged, remaining_bytes, wants_snapshot,
+    }
+    quic::ClusterHealth { leader, leaderless, members, pending_joins, suspended, under_replicated }
     quic::JoinConfig { address, members, replaces, timeout, token, verifies_address }
     quic::MemberHealth { address, alarms, node, not_ready, part, problems, stop_obstacle }
+    quic::Reachability { reachable, unreachable }
     quic::SharedSettings { gossips, partitioning, raft }
     quic::TokenStatus { admitted, id, seconds_left, uses_left }
     quic::Welcome { authorities, certificate, members, node, settings }
     state_machine::Context { caller, feature_level, index, session, time, version }
+    state_machine::DatabaseUsage { dropped_readers, free_bytes, journal_bytes, oldest_reader, retained_bytes }
     state_machine::QueryContext { caller, index, seen, time, version }
     state_machine::RulesInForce { name, version }
 }

@@ -128,6 +128,13 @@ required! {
         fn rows(&self, _: Option<&[u8]>, _: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()>;
         fn journal(&self, _: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
     }
+    impl typed::DatabaseApi => Program {
+        type Command = State;
+        type Answer = State;
+        type Query = State;
+        type Reply = State;
+        fn api_rules() -> state_machine::Rules;
+    }
     impl typed::Replicated => State {
         type Command = State;
         type Answer = State;

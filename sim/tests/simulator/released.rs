@@ -41,3 +41,11 @@ mod paths_of_the_guide_of_0_1_3 {
     use rivven_sim::world::{Report, contain};
     use rivven_sim::{database_suite, storage_suite};
 }
+
+#[expect(unused_imports, reason = "the compiler checks that the paths exist")]
+mod paths_of_the_guide_of_0_1_4 {
+    use rivven_sim::application::{Failure, Host, NoAnswer, Resource, Simulation, Summary, World};
+    use rivven_sim::checkers::Exemption;
+    use rivven_sim::storage::database_suite::Directory;
+    use rivven_sim::storage::folder::{SimFile, SimFolder};
+}
