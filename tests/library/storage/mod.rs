@@ -3,6 +3,7 @@
 mod backup;
 mod level_4;
 mod level_5;
+mod level_6;
 mod previous;
 mod released;
 mod segments;

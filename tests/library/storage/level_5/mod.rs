@@ -7,7 +7,7 @@
 
 mod key_value;
 mod quarantine;
-mod state_on_disk;
+pub(super) mod state_on_disk;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

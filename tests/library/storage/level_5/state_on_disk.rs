@@ -6,7 +6,7 @@
 
 #[expect(clippy::duplicate_mod, reason = "the other copy is private to the tests of clusters")]
 #[path = "../../../../examples/disk_store/store.rs"]
-mod store;
+pub mod store;
 
 use std::path::Path;
 
