@@ -30,7 +30,7 @@ pub struct Arguments {
 }
 
 /// Commits of the releases whose data and messages this version understands.
-const RELEASES: [&str; 4] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56"];
+const RELEASES: [&str; 5] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56", "f48c68a"];
 
 /// Manifest of the program that runs a node of a release.
 const MANIFEST: &str = r#"[package]
