@@ -42,13 +42,15 @@ pub struct Answered {
 pub enum ClientError {
     /// The command may or may not have been applied, and may still be applied later.
     ///
-    /// Retry only if the command is idempotent, or read the state first.
+    /// A read that does not find the command therefore proves nothing. Outside a session, retry only a conditional or
+    /// deduplicated command. In a session, end the session before you read. The guide has
+    /// [both recipes](crate::guide::consensus#retry-after-an-unknown-outcome).
     #[error("it is unknown whether the command took effect: {0}")]
     Unknown(String),
     /// A node rejected the request. The command was not applied and never will be.
     #[error("the command was rejected: {0}")]
     Rejected(#[from] Rejection),
-    /// The session has ended. An earlier attempt of the command may have been applied.
+    /// The session has ended. An earlier attempt of the command may have been applied, but none will be later.
     ///
     /// Read the state before you repeat the command in a new session.
     #[error("the session has expired; read the state before you send the command again in a new session")]

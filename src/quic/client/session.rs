@@ -143,8 +143,10 @@ impl ClientSession {
 
     /// Ends the session, which deletes its ephemeral keys. Later commands in the session fail.
     ///
+    /// Once this has succeeded, a command whose outcome is unknown has either been applied or never will be.
+    ///
     /// Below feature level 4 ([`SESSIONS_END`](crate::session::SESSIONS_END)), the cluster keeps the session until it
-    /// expires.
+    /// expires, and can still apply such a command.
     ///
     /// # Errors
     ///
@@ -183,7 +185,8 @@ impl ClientSession {
     ///
     /// - [`ClientError::SessionExpired`] if the session has ended. An earlier attempt may have been applied.
     /// - [`ClientError::Unknown`] if the timeout expired after the command was sent, or if its answer was lost and is
-    ///   no longer cached. The command was applied at most once.
+    ///   no longer cached. The command is applied at most once, possibly later. Another call is a new command, so
+    ///   [end the session and read](crate::guide::consensus#retry-after-an-unknown-outcome) before you retry.
     /// - The other errors of [`Client::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
