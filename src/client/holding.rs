@@ -1,6 +1,6 @@
 //! Detects that the key of a lock holder was deleted.
 //!
-//! The key normally lasts as long as its session. However, an operator can delete it to break a lock, or the cluster
+//! The key normally lasts as long as its session. However, a client can delete it by mistake, or the cluster
 //! can be restored from a backup that lacks it. Below feature level [`INDEXES`](crate::kv::INDEXES), a plain write also
 //! detaches the key from its session, and the other participants then ignore it.
 

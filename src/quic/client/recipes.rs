@@ -40,14 +40,16 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 /// [shutdown](Client::shutdown) waits for that.
 ///
 /// Unlike a local mutex, a distributed lock can be lost while you hold the guard: its lease can expire, or an operator
-/// can delete its key. Run the protected work in a `tokio::select!` with [`lost`](Self::lost).
+/// can end its session. Run the protected work in a `tokio::select!` with [`lost`](Self::lost).
 ///
 /// # Fencing
 ///
 /// A paused process can resume after its lock has passed to another client, and act before it notices. To protect an
-/// external resource, send the [`token`](Self::token) with every write. The resource must store the highest token that
-/// it has seen, and reject lower ones. For data in the cluster, write through `guard.lease().session()` instead. The
-/// guide explains [both methods and their limits](crate::guide::coordination#fencing-tokens).
+/// external resource, send the [`token`](Self::token) with every read and every write. On both, the resource must store
+/// the highest token that it has seen, and reject lower ones. For data in the cluster, write through
+/// `guard.lease().session()` instead. The guide explains [both methods](crate::guide::coordination#fencing-tokens).
+///
+/// To break a lock, [end the session](Client::end_sessions) of its holder. Deleting its key does not fence that session.
 ///
 /// # Examples
 ///

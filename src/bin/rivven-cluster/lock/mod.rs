@@ -64,6 +64,8 @@ const PASSED_ON: [SignalKind; 7] = [
 const HELP: &str = "\
 The command receives a fencing token in the environment variable RIVVEN_FENCING_TOKEN.
 Each holder's token is greater than those of all earlier holders.
+Send it with every read and write, so that the resource can reject earlier holders.
+To break a lock, end the session of its holder with `session end`.
 
 The lock is held until the command and all its descendant processes have exited.
 Signals are forwarded to all of them, and they are killed if this process is killed.

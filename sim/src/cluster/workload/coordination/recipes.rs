@@ -186,7 +186,7 @@ impl Participant<'_> {
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
     }
 
-    /// Deletes the key of its place, as an operator who breaks a lock does, and waits until the guard notices.
+    /// Deletes the key of its place, as a careless operator might, and waits until the guard notices.
     async fn have_broken(&self, guard: &LockGuard, queue: Queue) {
         if let Some(key) = self.key_of(guard, queue).await
             && self.actor.call(self.client.delete(key)).await == Ok(true)
