@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Issuance {
     /// Name of the holder, such as `shop.client` or `alice.operator`. `node-ID` renews the files of the node of --config.
     name: Principal,
-    /// Time until the certificate expires, such as `12h`, `90d` or `1y`.
+    /// Time until the certificate expires, such as `12h`, `90d` or `1y`. Repeat the command before then to renew it.
     #[arg(long, default_value = "90d", value_parser = values::certificate_ttl, value_name = "TIME")]
     ttl: u64,
     /// File to write or replace. The default is the name with the extension `.pem`.
