@@ -4,9 +4,10 @@
 //! cargo run --release --example one_active
 //! ```
 //!
-//! The active instance sends its fencing token with every write, and the storage rejects stale tokens. A deposed
-//! instance therefore cannot corrupt the data, even before it notices the failover. `main` runs three instances, each with
-//! its own node, in one process. sim/tests/simulator/application/examples.rs runs the same `run` in the simulator.
+//! The active instance reads the number of the last report, and then writes the following ones. It sends its fencing
+//! token with every request, including the read, and the storage rejects stale tokens. A deposed instance therefore
+//! cannot corrupt the data, even before it notices the failover. `main` runs three instances, each with its own node, in
+//! one process. sim/tests/simulator/application/examples.rs runs the same `run` in the simulator.
 
 use std::error::Error;
 use std::io;
@@ -22,36 +23,53 @@ use tokio::time::sleep;
 /// Stands in for an external database.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Storage {
-    /// The fencing token of the last write.
+    /// The highest fencing token of any request.
     pub token: u64,
     /// The instance that has sent it.
     pub writer: u64,
+    /// The number of the last report.
+    pub last: u64,
+}
+
+/// A request to the storage.
+#[derive(Clone, Copy, Debug)]
+pub enum Request {
+    /// Reads the number of the last report.
+    Read,
+    /// Writes the report with this number.
+    Write(u64),
 }
 
 impl Storage {
-    /// Accepts a write unless an earlier write had a higher token.
-    pub fn write(&mut self, token: u64, writer: u64) -> bool {
-        let is_accepted = token >= self.token;
-        if is_accepted {
-            *self = Storage { token, writer };
+    /// Executes a request unless an earlier one had a higher token, and returns the number of the last report.
+    pub fn execute(&mut self, token: u64, writer: u64, request: Request) -> io::Result<u64> {
+        if token < self.token {
+            return Err(io::Error::other(format!("token {token} is stale")));
         }
-        is_accepted
+        // A read stores the token, too. Otherwise a late write of a deposed instance could outdate its result.
+        self.token = token;
+        self.writer = writer;
+        if let Request::Write(number) = request {
+            assert_eq!(number, self.last + 1, "each report must be written once");
+            self.last = number;
+        }
+        Ok(self.last)
     }
 }
 
-/// Runs one instance until it is `terminated`, or its node stops. `write` sends a write with a fencing token to the storage.
+/// Runs one instance until it is `terminated`, or its node stops. `send` sends a request with a fencing token to the storage.
 pub async fn run<F>(
     node: RaftNode,
     instance: u64,
-    write: impl Fn(u64) -> F,
+    send: impl Fn(u64, Request) -> F,
     terminated: impl Future<Output = ()>,
 ) -> Result<(), RaftNodeError>
 where
-    F: Future<Output = io::Result<bool>>,
+    F: Future<Output = io::Result<u64>>,
 {
     let campaigns = async {
         loop {
-            if let Err(error) = serve(node.client(), instance, &write).await {
+            if let Err(error) = serve(node.client(), instance, &send).await {
                 tracing::warn!("instance {instance} campaigns again: {error}");
             }
             sleep(Duration::from_millis(100)).await;
@@ -68,22 +86,28 @@ where
 }
 
 /// Waits until the instance is elected, and then writes until it loses its lease, is fenced, or cannot reach the storage.
-async fn serve<F>(client: &Client, instance: u64, write: impl Fn(u64) -> F) -> Result<(), ClientError>
+async fn serve<F>(
+    client: &Client,
+    instance: u64,
+    send: impl Fn(u64, Request) -> F,
+) -> Result<(), Box<dyn Error + Send + Sync>>
 where
-    F: Future<Output = io::Result<bool>>,
+    F: Future<Output = io::Result<u64>>,
 {
     let lease = client.lease(Duration::from_secs(2)).await?;
     let elected = lease.elect("reports", instance.to_string()).await?;
     tracing::info!("instance {instance} is active with fencing token {}", elected.token());
     let work = async {
-        while write(elected.token()).await.is_ok_and(|is_accepted| is_accepted) {
+        let mut last = send(elected.token(), Request::Read).await?;
+        loop {
+            last = send(elected.token(), Request::Write(last + 1)).await?;
             sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::select! {
         biased;
-        () = elected.lost() => Err(ClientError::LeaseLost),
-        () = work => Ok(()),
+        () = elected.lost() => Err(ClientError::LeaseLost.into()),
+        failed = work => failed,
     }
 }
 
@@ -95,8 +119,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut instances = JoinSet::new();
     for id in 1..=3 {
         let (storage, mut terminated) = (storage.clone(), terminated.clone());
-        let write = move |token| std::future::ready(Ok(storage.send_if_modified(|it| it.write(token, id))));
-        instances.spawn(run(cluster.take(id), id, write, async move { _ = terminated.changed().await }));
+        let send = move |token, request| {
+            let mut result = Ok(0);
+            storage.send_modify(|storage| result = storage.execute(token, id, request));
+            std::future::ready(result)
+        };
+        instances.spawn(run(cluster.take(id), id, send, async move { _ = terminated.changed().await }));
     }
 
     let first = *writes.wait_for(|storage| storage.token > 0).await?;
@@ -104,7 +132,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     cluster.isolate(first.writer).await?;
     let mut second = *writes.wait_for(|storage| storage.writer != first.writer).await?;
     println!("instance {} has taken over with fencing token {}", second.writer, second.token);
-    assert!(!second.write(first.token, first.writer), "a write with a stale token must be rejected");
+    let late = second.execute(first.token, first.writer, Request::Write(first.last + 1));
+    assert!(late.is_err(), "a write with a stale token must be rejected");
 
     cluster.heal();
     cluster.wait_ready().await?;

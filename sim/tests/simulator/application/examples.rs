@@ -28,17 +28,17 @@ fn one_instance_is_active_for_each_token_and_another_takes_over() {
         let remote = storage.clone();
         world.start(async move |host: Host| {
             let (id, node) = (host.id(), host.node(KeyValue::default()).await?);
-            let write = async |token| {
+            let send = async |token, request| {
                 let call = remote.call(move |storage| {
                     assert!(
                         token != storage.token || id == storage.writer,
                         "two instances share token {token}"
                     );
-                    storage.write(token, id)
+                    storage.execute(token, id, request)
                 });
-                Ok(call.await?)
+                call.await?
             };
-            Ok(one_active::run(node, id, write, host.terminated()).await?)
+            Ok(one_active::run(node, id, send, host.terminated()).await?)
         });
 
         let first = storage.wait_for(|storage| (storage.token > 0).then_some(storage.writer)).await;
