@@ -5,6 +5,7 @@ mod examples;
 mod failures;
 mod hosts;
 mod planted;
+mod recipes;
 
 use std::error::Error;
 use std::time::Duration;
