@@ -20,6 +20,7 @@ use crate::node::{Caller, Health};
 use crate::quic::bind_socket;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -39,6 +40,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the system could not accept a connection, for example because the process has too many open files.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Content type of the metrics. Prometheus 3 fails a scrape without it.
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Content type of all other responses.
+const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The open port, before the node runs.
 pub(super) struct Port {
@@ -111,23 +116,24 @@ async fn answer(
     metrics: Option<&PrometheusHandle>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let probe = |checked: Result<(), String>| match checked {
-        Ok(()) => (StatusCode::OK, "OK\n".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        Ok(()) => (StatusCode::OK, TEXT, "OK\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n")),
     };
-    let (code, text) = match (request.uri().path(), metrics) {
+    let (code, content_type, text) = match (request.uri().path(), metrics) {
         ("/health", _) => probe(health(node).await.map(drop)),
         ("/ready", _) => {
             probe(health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())))
         }
-        (_, Some(metrics)) => (StatusCode::OK, metrics.render()),
+        (_, Some(metrics)) => (StatusCode::OK, METRICS, metrics.render()),
         (_, None) => {
             let text =
                 "the application's own exporter has the metrics; this port serves /health and /ready\n";
-            (StatusCode::NOT_FOUND, text.to_owned())
+            (StatusCode::NOT_FOUND, TEXT, text.to_owned())
         }
     };
     let mut response = Response::new(text.into());
     *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
 }
 

@@ -124,6 +124,9 @@ fn hundred_starts_leave_no_thread_descriptor_or_task() {
                 tokio::spawn(async move { while client.get("key").await != Err(ClientError::Closed) {} });
             node.health().await.unwrap();
             assert!(get(port, "/metrics").contains("rivven_ready"));
+            assert!(
+                get(port, "/metrics").contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n")
+            );
             node.stop().await.unwrap();
             assert_eq!(descriptors(), open, "after start {start}");
             reads.await.unwrap();
@@ -162,6 +165,7 @@ async fn metrics_follow_the_node_in_the_recorder_of_the_application() {
         }
         for (path, status) in [("/ready", "200"), ("/health", "200"), ("/metrics", "404")] {
             assert!(get(port, path).starts_with(&format!("HTTP/1.1 {status}")), "{path}");
+            assert!(get(port, path).contains("content-type: text/plain; charset=utf-8\r\n"), "{path}");
         }
         node.shutdown().await.unwrap();
         let all = recorder.render();
