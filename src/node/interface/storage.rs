@@ -50,7 +50,8 @@ pub trait Storage: Send {
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if the state is unreadable or damaged. The node must not start on this store.
+    /// [`StorageError`] if the state is unreadable or damaged. The node must not start on this store. A second call
+    /// must either fail or return the current state.
     fn recover(&mut self) -> Result<Durable, StorageError>;
 
     /// Writes a batch atomically, and returns once it is durable.

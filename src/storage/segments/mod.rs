@@ -457,7 +457,12 @@ impl State {
 
 impl<F: Folder> Storage for SegmentStorage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        Ok(self.recovered.take().unwrap_or_default())
+        self.recovered.take().ok_or_else(|| StorageError::Open {
+            place: self.folder.place(),
+            reason: "its state was already recovered; use the result of the first `recover` or of \
+                     `open_or_quarantine`, or open the store again"
+                .to_owned(),
+        })
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {

@@ -264,14 +264,14 @@ fn scrub_finds_a_damaged_payload_and_its_repair_is_durable() {
 }
 
 /// Checks that `verify` finds no damage, and that a backup gets every batch of partition 0.
-fn assert_is_whole(store: &mut SegmentStorage<SystemFolder>) {
+fn assert_is_whole(store: &mut SegmentStorage<SystemFolder>, durable: &Durable) {
     assert_eq!(store.survey().unwrap().sizes[&partition(0)].0, COUNT);
-    let (logs, mut found) = (store.recover().unwrap().logs, Vec::new());
+    let mut found = Vec::new();
     let mut keep = |of, batch| {
         found.extend((of == partition(0)).then_some(batch));
         true
     };
-    store.read_all(&logs, &mut keep).unwrap();
+    store.read_all(&durable.logs, &mut keep).unwrap();
     assert!(found.into_iter().eq((0..COUNT).map(batch)));
 }
 
@@ -365,7 +365,7 @@ fn segment_that_is_destroyed_under_a_running_store_is_replaced_by_a_gap() {
     fs::remove_file(folder.path().join("checkpoint")).unwrap();
     assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [0; 0], "without a checkpoint");
     assert_eq!(open(folder.path()).recover().unwrap(), sound);
-    assert_is_whole(&mut resume(folder.path()).unwrap().0);
+    assert_is_whole(&mut resume(folder.path()).unwrap().0, &sound);
     assert_eq!(
         xxhash_rust::xxh3::xxh3_64(&gap),
         11_375_715_312_167_271_194,

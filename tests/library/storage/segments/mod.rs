@@ -311,3 +311,13 @@ fn a_log_opens_only_when_the_names_of_its_files_are_durable() {
     let error = opened.err().expect("the last process may have ended before it synced them");
     assert!(error.to_string().contains("the names are not synced"), "{error}");
 }
+
+#[test]
+fn second_recover_is_an_error() {
+    let folder = tempfile::tempdir().expect("a folder");
+    drop(filled(folder.path(), 3));
+    let mut store = open(folder.path());
+    store.recover().expect("a sound store");
+    let error = store.recover().expect_err("the state is gone");
+    assert!(error.to_string().contains("already recovered"), "{error}");
+}

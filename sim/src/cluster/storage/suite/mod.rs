@@ -441,17 +441,21 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     assert!(found == before || found == life.durable, "{found:?}");
 }
 
-/// Checks that a store either rejects a corrupt disk or recovers a state that the disk once had.
+/// Checks that a store either rejects a corrupt disk or recovers its state.
+///
+/// Only the last batch may be missing, because damage to it looks like a torn write.
 pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut store = rig.open().expect("an empty disk");
-    let mut once = vec![Durable::default()];
+    let mut before_last = Durable::default();
     for _ in 0..steps {
         let step = life.step();
         carry_out(&mut store, &step).expect("a sound disk");
         rig.settle();
+        if matches!(step, Step::Write(_)) {
+            before_last = life.durable.clone();
+        }
         life.done(&step);
-        once.push(life.durable.clone());
     }
     drop(store);
     rig.settle();
@@ -460,7 +464,10 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
         let copy = rig.copy();
         copy.rot(&mut Seed::new(seed).stream("rot", number));
         match copy.open().and_then(|mut store| store.recover()) {
-            Ok(found) => assert!(once.contains(&found), "try {number} was read as {found:?}"),
+            Ok(found) => assert!(
+                found == life.durable || found == before_last,
+                "corruption must be an error, but damaged disk {number} was read as {found:?}"
+            ),
             Err(_) => refused += 1,
         }
     }
