@@ -295,7 +295,7 @@ fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> 
             raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.delay(raft);
         let to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
         to_heartbeat.min(to_quorum_check)
-    } else if raft.promotable() {
+    } else if raft.promotable() || raft.leader_id != raft::INVALID_ID {
         raft.randomized_election_timeout().saturating_sub(raft.election_elapsed)
     } else {
         return None;

@@ -463,13 +463,14 @@ impl Raft {
         }
     }
 
-    /// Handles a timeout. A node that may not lead forgets its leader when it would campaign, so that it votes for another.
+    /// Handles a timeout. A learner, or a voter that may not lead, forgets a silent leader instead of campaigning.
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
         self.note_time(now);
         self.raw.mut_store().begin_step();
         let has_more = core::mem::take(&mut self.has_more);
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
-        let may_campaign = may_lead && !has_more && !self.is_far_behind() && !must_wait;
+        let may_lead = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
+        let may_campaign = may_lead && !has_more && !must_wait;
         self.work = 0;
         let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if has_timed_out && !may_lead {

@@ -153,3 +153,21 @@ fn a_replica_that_is_being_added_does_not_make_its_node_unready() {
     assert!(cluster.nodes[&3].metadata().partition(partition).unwrap().adding().eq([id(3)]));
     assert_eq!(ready(&cluster, 3), Ok(()));
 }
+
+#[test]
+fn learner_forgets_a_silent_leader() {
+    let mut cluster = three();
+    cluster.start_with(Config { votes: false, ..cluster.config(4) }, KeyValue::default()).unwrap();
+    cluster.pass(SECOND * 15);
+    let leader = Some(id(cluster.leader()));
+    for _ in 0..1000 {
+        cluster.pass(STEP);
+        assert_eq!(cluster.nodes[&4].cx.leader(), leader);
+    }
+    cluster.loses = Box::new(|to, _| to == 4);
+    cluster.pass(SECOND);
+    assert_eq!(cluster.nodes[&4].status().raft.unwrap().leader, None);
+    cluster.loses = Box::new(|_, _| false);
+    cluster.pass(SECOND);
+    assert_eq!(cluster.nodes[&4].cx.leader(), leader);
+}
