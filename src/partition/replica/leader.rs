@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError, Stamp};
-use super::leadership::{Leader, PendingWrite, Progress, Reported};
+use super::leadership::{Joiner, Leader, PendingWrite, Progress, Reported};
 use super::producers::Written;
 use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
@@ -40,7 +40,8 @@ impl Replica {
         let lagging = self.others_in_sync().filter(|_| proposal.is_none());
         let lags = lagging.filter_map(|node| self.lag_deadline(leader, node)).min();
         let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
-        [proposal, lags, gives_up].into_iter().flatten().min()
+        let awaits = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
+        [proposal, lags, gives_up, awaits].into_iter().flatten().min()
     }
 
     /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
@@ -97,6 +98,7 @@ impl Replica {
                     leader.proposal = None;
                 }
                 leader.followers.retain(|node, _| record.replicas.contains(node));
+                leader.joiners.retain(|node, joiner| self.view.may_join(*node, joiner.session));
             }
             Role::Leader(_) | Role::Follower { .. } | Role::Idle => self.begin_epoch(now, epoch),
         }
@@ -195,7 +197,11 @@ impl Replica {
         if fetch.at == Fetch::BEYOND {
             self.note_start(now, from, fetch);
         }
-        if let Some(difference) = self.compare(fetch) {
+        let difference = self.compare(fetch);
+        if difference.is_none() || fetch.at < self.log.start {
+            self.note_joiner(now, from, fetch);
+        }
+        if let Some(difference) = difference {
             return Ok(difference);
         }
         self.note_progress(now, from, fetch);
@@ -273,6 +279,14 @@ impl Replica {
         leader.followers.insert(from, Progress { session: fetch.session, start, end });
     }
 
+    fn note_joiner(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+        if self.view.may_join(from, fetch.session) {
+            let joiners = &mut self.role.leader_mut().joiners;
+            let joiner = joiners.entry(from).or_insert_with(|| Joiner::new(now, fetch, self.log.end));
+            joiner.note_fetch(now, fetch.at, self.log.offsets(), self.settings.lag_max);
+        }
+    }
+
     /// Notes the start of a follower that fetches no records, if its log has matched in this epoch.
     fn note_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
@@ -289,8 +303,8 @@ impl Replica {
         let record = &self.view.partition;
         let progress = leader.followers.get(&from).expect("the progress of the fetch was noted");
         // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
-        let is_free = leader.proposal.is_none() && !record.in_sync.contains(&from);
-        let is_there = self.view.is_active(from) && self.view.session(from) == Some(progress.session);
+        let is_free = leader.proposal.is_none();
+        let is_there = self.view.may_join(from, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
         let has_all = progress.end.offset >= self.high_watermark.max(leader.start)
@@ -360,8 +374,9 @@ impl Replica {
     /// Fires the timers that are due.
     ///
     /// A leader fails produce requests that have timed out, retries an ISR change whose outcome is unknown, and
-    /// proposes to remove lagging followers from the ISR.
+    /// stops waiting for lagging followers. It proposes to remove those that are in the ISR.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.drop_lagging_joiners(now);
         self.fail_waiting(|waiting| waiting.until <= now, ProduceError::TimedOut);
         let again = now + self.settings.proposal_timeout;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -373,6 +388,12 @@ impl Replica {
             return;
         }
         self.propose_isr_shrink(now);
+    }
+
+    fn drop_lagging_joiners(&mut self, now: Instant) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.joiners.retain(|_, joiner| joiner.awaited_until.is_none_or(|until| now < until));
+        self.advance();
     }
 
     fn propose_isr_shrink(&mut self, now: Instant) {
@@ -402,7 +423,7 @@ impl Replica {
         self.view.partition.in_sync.iter().copied().filter(|node| *node != self.own)
     }
 
-    /// Commits the records and the deletions that all replicas have which are in sync or proposed as in sync.
+    /// Commits the records and the deletions that all replicas have which are in sync, proposed, or about to join.
     pub(super) fn advance(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
@@ -410,7 +431,7 @@ impl Replica {
         }
         let counted = self.others_in_sync().chain(leader.proposed.iter().copied());
         let (mut start, mut end) = (self.log.durable_start, self.log.durable);
-        for node in counted.filter(|node| *node != self.own) {
+        for node in counted.chain(leader.awaited()).filter(|node| *node != self.own) {
             let Some(has) = leader.followers.get(&node) else { return };
             start = start.min(has.start.offset);
             end = end.min(has.end.offset);

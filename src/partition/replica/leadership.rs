@@ -1,10 +1,12 @@
 //! The state that a partition leader keeps for its followers and pending writes.
 
 use core::ops::Range;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::io::Fetch;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
 use crate::base::time::Instant;
 use crate::partition::metadata::Alteration;
@@ -22,6 +24,9 @@ pub(super) struct Leader {
     pub(super) since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: BTreeMap<NodeId, Progress>,
+    /// Active followers outside the ISR.
+    #[serde(default)]
+    pub(super) joiners: BTreeMap<NodeId, Joiner>,
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
     /// accepted.
     pub(super) proposed: BTreeSet<NodeId>,
@@ -44,6 +49,7 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Reported {
     pub(super) offset: Offset,
+    /// Start of the current round, which ends when the follower has what the leader had then.
     at: Instant,
     /// The leader's own offset at that time.
     leader_had: Offset,
@@ -61,12 +67,55 @@ impl Reported {
     ) -> Reported {
         let caught_up = match before {
             _ if offset >= leader_has => Some(now),
-            // The follower has everything that was there at its previous report. So it counts as caught up at that time.
+            // The follower has everything that was there when the round began. So it counts as caught up at that time.
             Some(before) if offset >= before.leader_had => Some(before.at),
-            Some(before) => before.caught_up,
+            // Responses are pipelined, so a round can take many reports.
+            Some(before) => return Reported { offset, ..before },
             None => None,
         };
         Reported { offset, at: now, leader_had: leader_has, caught_up }
+    }
+}
+
+/// A follower that catches up in order to enter the ISR.
+///
+/// It needs all committed records for that, but under steady writes the high watermark moves while each fetch travels. So
+/// commits wait for it (KAFKA-4485). They do so only once its rounds have stopped getting shorter, because until then it is
+/// still copying a backlog.
+#[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
+pub(super) struct Joiner {
+    pub(super) session: NodeEpoch,
+    /// Offset of its last fetch.
+    fetched: Offset,
+    /// Offset of the first record that it still has to copy.
+    needs: Reported,
+    last_round: Option<Duration>,
+    /// Time until which commits wait for it. An ISR member would be removed then.
+    pub(super) awaited_until: Option<Instant>,
+}
+
+impl Joiner {
+    pub(super) fn new(now: Instant, fetch: &Fetch, log_end: Offset) -> Joiner {
+        let needs = Reported::next(None, now, fetch.at, log_end);
+        Joiner { session: fetch.session, fetched: fetch.at, needs, last_round: None, awaited_until: None }
+    }
+
+    /// Notes a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
+    pub(super) fn note_fetch(&mut self, now: Instant, at: Offset, log: Range<Offset>, lag_max: Duration) {
+        if at <= self.fetched {
+            return;
+        }
+        self.fetched = at;
+        let before = self.needs;
+        self.needs = Reported::next(Some(before), now, at.max(log.start), log.end);
+        if self.needs.offset < before.leader_had {
+            return;
+        }
+        let round = now.saturating_since(before.at);
+        let is_steady = self.last_round.replace(round).is_some_and(|last| last <= round);
+        if round < lag_max && (is_steady || self.awaited_until.is_some()) {
+            self.awaited_until = Some(before.at + lag_max);
+        }
     }
 }
 
@@ -95,6 +144,7 @@ impl Leader {
             committed_start: None,
             since,
             followers: BTreeMap::new(),
+            joiners: BTreeMap::new(),
             proposed: BTreeSet::new(),
             proposal: None,
             waiting,
@@ -114,6 +164,11 @@ impl Leader {
             (reported.offset < own).then(|| reported.caught_up.map_or(self.since, |at| at.max(self.since)))
         };
         [(progress.start, log.start), (progress.end, log.end)].into_iter().filter_map(since).min()
+    }
+
+    /// Returns the followers outside the ISR for which commits wait.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.joiners.iter().filter(|(_, joiner)| joiner.awaited_until.is_some()).map(|(node, _)| *node)
     }
 
     /// Returns a start that is at least as high as any that was committed, in this epoch or earlier.

@@ -151,8 +151,11 @@ impl View {
         self.sessions.get(&node).map(|session| session.epoch)
     }
 
-    fn is_active(&self, node: NodeId) -> bool {
-        self.sessions.get(&node).is_some_and(|session| session.is_active)
+    /// Returns whether this process of a node is active, and has a replica outside the ISR.
+    fn may_join(&self, node: NodeId, epoch: NodeEpoch) -> bool {
+        !self.partition.in_sync.contains(&node)
+            && self.partition.replicas.contains(&node)
+            && self.sessions.get(&node).is_some_and(|session| session.is_active && session.epoch == epoch)
     }
 
     /// Returns whether a node supports a feature level, which the cluster need not have yet.

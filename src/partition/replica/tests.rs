@@ -692,3 +692,45 @@ fn retry_with_leader_acks_waits_only_for_the_disk_of_the_leader() {
     leader.produced_before(RequestId::new(4), Acks::All, at(60_000), written);
     assert_eq!(replies(&mut leader), [(2, Ok(offset(0))), (3, Ok(offset(0)))]);
 }
+
+/// Returns a leader whose follower 3 is outside the ISR, and is one record behind at each of its fetches at these times.
+fn with_joiner(world: &mut World, times: &[u64]) -> Replica {
+    world.fence(3);
+    world.register(3, 1, 2);
+    let epoch = world.view().partition.leader_epoch.value();
+    let mut leader = world.replica(1, &[epoch]);
+    leader.serve(at(0), id(2), world.fetch(2, epoch, 1, Some(epoch)));
+    for (time, end) in times.iter().zip(0..) {
+        leader.serve(at(*time), id(3), world.fetch(3, epoch, end, (end > 0).then_some(epoch)));
+        produce(&mut leader, end, Acks::All);
+        sync(&mut leader);
+        leader.serve(at(*time), id(2), world.fetch(2, epoch, end + 2, Some(epoch)));
+    }
+    leader
+}
+
+#[test]
+fn commits_wait_for_a_joiner_only_when_it_has_stopped_gaining() {
+    let mut leader = with_joiner(&mut World::new(), &[0, 800, 1200, 1400, 1500]);
+    assert_eq!(leader.high_watermark(), leader.log().end);
+    assert_eq!(proposals(&mut leader), []);
+    let mut leader = with_joiner(&mut World::new(), &[0, 100, 200, 300]);
+    assert_eq!(members(&proposals(&mut leader)[0]), [1, 2, 3]);
+}
+
+#[test]
+fn commits_stop_waiting_for_a_joiner_that_is_fenced_or_silent() {
+    for is_fenced in [true, false] {
+        let mut world = World::new();
+        let mut leader = with_joiner(&mut world, &[0, 100, 200]);
+        assert!(leader.high_watermark() < leader.log().end);
+        if is_fenced {
+            world.fence(3);
+            leader.observe(at(300), world.view());
+        } else {
+            assert_eq!(leader.deadline(), Some(at(10_100)));
+            leader.handle_timeout(at(10_100));
+        }
+        assert_eq!(leader.high_watermark(), leader.log().end);
+    }
+}

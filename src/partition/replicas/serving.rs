@@ -95,6 +95,15 @@ impl Replicas {
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&from);
                 self.windows.forget(from, id);
+                // Deletions may move the start again within each round trip, so the records follow the restart at once.
+                if takes_records
+                    && fetch.last_epoch.is_none()
+                    && hosted.replica.view().supports(from, EXCHANGES)
+                {
+                    hosted
+                        .parked
+                        .insert(from, Parked::new(Fetch { at: hosted.replica.log().start, ..fetch }));
+                }
                 match self.restart_for(id, &fetched) {
                     Some(restart) => self.send(from, Traffic::Restart(restart)),
                     None => self.send_deliveries(from, vec![without_records(id, fetched)]),

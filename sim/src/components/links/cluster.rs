@@ -18,6 +18,7 @@ use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode,
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::{self, WallSeconds};
 use rivven_cluster::{Client, ClientConfig, KeyValue, PartitionManager};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::disk::Medium;
@@ -242,4 +243,12 @@ impl Cluster {
 
 pub(super) async fn manager(client: Client) -> Arc<PartitionManager> {
     Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
+}
+
+/// Panics when one of these tasks does, and never returns.
+pub(super) async fn pass_on_panics(tasks: &mut JoinSet<()>) {
+    while let Some(ended) = tasks.join_next().await {
+        ended.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()));
+    }
+    core::future::pending().await
 }

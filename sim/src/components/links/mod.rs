@@ -15,6 +15,7 @@
 //! |---|---|
 //! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% behind a queue of 20 ms or less |
 //! | A node that catches up gets all records of its leaders. | |
+//! | After another restart, it returns to the ISR while records are written and deleted. | three times the next limit |
 //! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
@@ -28,6 +29,7 @@ mod cluster;
 mod disk;
 mod neighbors;
 mod quiet;
+mod rejoin;
 mod wire;
 
 use core::fmt;
@@ -47,7 +49,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::case::{CORNERS, Case};
 use self::case::{Neighbor, Transfer};
-use self::cluster::{Cluster, FAR_NODE, TOPIC, manager};
+use self::cluster::{Cluster, FAR_NODE, TOPIC, manager, pass_on_panics};
 use self::wire::Wire;
 use super::{Component, Outcome};
 use crate::kit::quic::entropy;
@@ -160,6 +162,9 @@ async fn run(case: Case, seed: Seed) -> Measured {
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
+    if case.transfer == Transfer::CatchUp {
+        rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
+    }
     let used = saturating_u64(case.time_of(missing).as_micros() * 100 / took.as_micros());
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
 }
@@ -178,14 +183,6 @@ async fn diverge(cluster: &mut Cluster) {
     cluster.stop(FAR_NODE).await;
     cluster.start_node(1).await;
     cluster.elect_uncleanly(1).await;
-}
-
-/// Panics when one of these tasks does, and never returns.
-async fn pass_on_panics(tasks: &mut JoinSet<()>) {
-    while let Some(ended) = tasks.join_next().await {
-        ended.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()));
-    }
-    core::future::pending().await
 }
 
 async fn keep_writing(client: &Client, slowest: &mut Duration) {

@@ -1,0 +1,77 @@
+//! The far node restarts under steady writes, and must return to the ISR while they continue.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_cluster::client::{ProducerSettings, StartAt};
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::{Consumer, PartitionManager, Producer};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::case::Case;
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, manager, pass_on_panics};
+
+/// Interval between two records.
+const INTERVAL: Duration = Duration::from_millis(4);
+/// Time for which the node is down.
+const DOWNTIME: Duration = Duration::from_secs(1);
+
+/// Checks this on an idle cluster. The records take up to a quarter of the link, and may be deleted as they are written.
+pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream) {
+    cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
+    let partitions = manager(cluster.near_client()).await;
+    let value = Bytes::from(vec![7; to_usize((case.mbits * 125) >> (3 * random.below(3)))]);
+    let retention = random.chance(1, 2).then(|| Duration::from_millis(1 << random.below(11)));
+    cluster.stop(FAR_NODE).await;
+    wait_for_isr(&partitions, 1).await;
+    let mut load = JoinSet::new();
+    load.spawn(write_steadily(Arc::clone(&partitions), value, retention));
+    sleep(DOWNTIME).await;
+    cluster.start_node(FAR_NODE).await;
+    tokio::select! {
+        biased;
+        joined = timeout(case.start_limit() * 3, wait_for_isr(&partitions, 2)) => {
+            assert!(joined.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {retention:?})");
+        }
+        () = pass_on_panics(&mut load) => {}
+    }
+}
+
+async fn wait_for_isr(partitions: &PartitionManager, size: usize) {
+    let isr_size =
+        |metadata: &Metadata| Some(metadata.topic_named(NEIGHBOR_TOPIC)?.1.partitions[0].in_sync.len());
+    while partitions.with_metadata(isr_size) != Some(size) {
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn write_steadily(partitions: Arc<PartitionManager>, value: Bytes, retention: Option<Duration>) {
+    let producer =
+        Arc::new(Producer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, ProducerSettings::default()));
+    let mut calls = JoinSet::new();
+    loop {
+        let producer = Arc::clone(&producer);
+        let record = Record { key: None, value: value.clone() };
+        let mut consumer = Consumer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, 0, StartAt::Earliest);
+        calls.spawn(async move {
+            let written = producer.send(record).await.expect("a record is written while a follower joins");
+            if let Some((retention, offset)) = retention.zip(written.offset) {
+                sleep(retention).await;
+                consumer
+                    .delete_before(offset.plus(1))
+                    .await
+                    .expect("a record is deleted while a follower joins");
+            }
+        });
+        tokio::select! {
+            biased;
+            () = pass_on_panics(&mut calls) => {}
+            () = sleep(INTERVAL) => {}
+        }
+    }
+}
