@@ -95,13 +95,20 @@ impl PartitionCall {
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
         let left = self.until.saturating_since(now);
         if left <= self.least {
-            let reason = self.attempts.reason();
-            let is_unknown = self.attempts.may_have_happened;
-            return Err(if is_unknown { Unanswered::Unknown(reason) } else { Unanswered::TooLate(reason) });
+            return Err(self.timed_out(self.attempts.reason()));
         }
         self.least = LEAST;
         self.began = now;
         Ok(left.min(ATTEMPT + self.waits))
+    }
+
+    /// Returns the outcome at the deadline.
+    pub(crate) fn timed_out(&self, reason: String) -> Unanswered {
+        if self.attempts.may_have_happened {
+            Unanswered::Unknown(reason)
+        } else {
+            Unanswered::TooLate(reason)
+        }
     }
 
     /// Returns the deadline of the request.
@@ -127,10 +134,10 @@ impl PartitionCall {
         self.attempts.failed(error.to_string(), false);
     }
 
-    /// Returns the outcome if most nodes refuse the client's certificate, like the leader.
+    /// Returns the outcome after a final error of the client, such as a refused certificate.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn denied(&self, denial: ClientError) -> Unanswered {
-        self.over(Unanswered::Failed(denial.into()))
+    pub(crate) fn failed(&self, error: ClientError) -> Unanswered {
+        self.over(Unanswered::Failed(error.into()))
     }
 
     /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.

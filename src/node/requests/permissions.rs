@@ -32,6 +32,12 @@ impl Submitted {
         let is_unknown = |topic: &TopicId| cx.metadata().topic(*topic).is_none();
         let unknown =
             topic_of(command).filter(is_unknown).filter(|_| stamp.is_some_and(|it| it.is_restricted));
+        // A new leader may not have applied a creation that its predecessor has acknowledged.
+        if unknown
+            .is_some_and(|topic| (cx.applied.value() + 1..=cx.last_index().value()).contains(&topic.value()))
+        {
+            return Err(cx.reject(Rejection::Busy));
+        }
         let judged =
             unknown.map_or_else(|| cx.metadata().judge(command), |id| Err(Refusal::TopicUnknown(id)));
         let at = Position { index: cx.applied, term: cx.standing().map(|it| it.term).unwrap_or_default() };

@@ -1,7 +1,10 @@
 //! Sends a question to the leader of a partition, and retries until it is answered or times out.
 //!
 //! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends with its answer, its connection or its
-//! leader. If the topic is deleted and recreated in the meantime, the request fails, because it was meant for the old topic.
+//! leader.
+//!
+//! The client's metadata may be stale. So a request refreshes it before it reports an unknown topic or partition, and follows a
+//! topic that was recreated. It fails instead if it was meant for the old topic, or may have changed it.
 //!
 //! A partition that refuses requests must cost next to nothing. So the pause between attempts doubles, until the metadata shows a
 //! change. A batch is not sent while the metadata shows too few in-sync replicas, and after a refusal, a small question first
@@ -15,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::connections::CLOSED;
 use super::exchanges::Ticket;
 use super::lifecycle::Stage;
+use super::partition_manager::NO_METADATA;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time;
@@ -67,7 +71,7 @@ impl Target {
 /// What the metadata shows of a partition: its leader, and whether too few replicas are in sync.
 type Situation = (Option<Route>, bool);
 
-/// The log for which a request is meant. By default, that is the log which the first attempt finds, under any leader.
+/// The log for which a request is meant. By default, that is the current log of the topic, under any leader.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Expected {
     /// ID of the partition. The request fails with [`PartitionError::TopicReplaced`] if it has another one.
@@ -106,6 +110,8 @@ pub(super) struct LeaderRequest {
     pause: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
     is_refused: bool,
+    /// Time at which the request began, until it has refreshed the metadata.
+    unconfirmed_since: Option<Instant>,
 }
 
 enum State {
@@ -114,6 +120,8 @@ enum State {
     Probing(Ticket),
     /// Waits until a time, or until the situation changes.
     Pausing(Instant, Situation),
+    /// Waits for metadata from after this time, because the local copy lacks the partition.
+    Refreshing(Instant),
     Ended(Option<ClusterId>, Result<Answer, Unanswered>),
 }
 
@@ -164,7 +172,18 @@ impl LeaderRequest {
         let (call, now) = (PartitionCall::new(&question.plain(), until, repeats_for), Instant::now());
         let (state, checks_at) = (State::Pausing(now, Situation::default()), now);
         let (payload, route, pause, is_refused) = Default::default();
-        LeaderRequest { question, payload, expected, call, route, state, checks_at, pause, is_refused }
+        LeaderRequest {
+            question,
+            payload,
+            expected,
+            call,
+            route,
+            state,
+            checks_at,
+            pause,
+            is_refused,
+            unconfirmed_since: Some(now),
+        }
     }
 
     pub(super) fn question(&self) -> &Question {
@@ -192,7 +211,7 @@ impl LeaderRequest {
         }
         let is_alone = !target.partitions.has_exchanges();
         let error = match target.route() {
-            Ok(route) if *self.expected.partition.get_or_insert(route.partition) != route.partition => {
+            Ok(route) if self.bound_to().is_some_and(|partition| partition != route.partition) => {
                 PartitionError::TopicReplaced(target.topic.clone())
             }
             Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
@@ -206,8 +225,24 @@ impl LeaderRequest {
             Ok(route) => return self.send(target, route, before, is_alone),
             Err(error) => error,
         };
+        if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
+            && let Some(began) = self.unconfirmed_since.take()
+        {
+            self.pause = self.pause.max(PAUSES[0]);
+            return self.state = State::Refreshing(began);
+        }
         let result = self.call.not_sent(error).map(Err);
         self.continue_with(target, None, result);
+    }
+
+    /// Returns the partition to which the request is bound: by its caller, or by an attempt that may have changed it.
+    fn bound_to(&self) -> Option<PartitionId> {
+        let tried = self.route.as_ref().and_then(|route| {
+            let is_deletion = matches!(self.question, Question::Delete(_));
+            let may_have_written = self.payload.is_some() && self.call.certain_failure().is_none();
+            (is_deletion || may_have_written).then_some(route.partition)
+        });
+        self.expected.partition.or(tried)
     }
 
     /// Sends the question to a leader, unless that would refuse it.
@@ -273,7 +308,7 @@ impl LeaderRequest {
         if matches!(outcome, Err(Failure::Refused(_)))
             && let Some(denial) = target.partitions.client().denial()
         {
-            return self.continue_with(target, cluster, Some(Err(self.call.denied(denial))));
+            return self.continue_with(target, cluster, Some(Err(self.call.failed(denial))));
         }
         let is_answer = outcome.is_ok();
         let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
@@ -304,6 +339,16 @@ impl LeaderRequest {
         let ticket = match &mut self.state {
             State::Ended(..) => return Ok(()),
             State::Waiting(ticket) | State::Probing(ticket) => ticket,
+            State::Refreshing(began) => {
+                match timeout_at(deadline, Box::pin(target.partitions.confirm_miss(*began))).await {
+                    Ok(Ok(())) => self.attempt(target, None),
+                    Ok(Err(error)) => self.state = State::Ended(None, Err(self.call.failed(error))),
+                    Err(_) => {
+                        self.state = State::Ended(None, Err(self.call.timed_out(NO_METADATA.to_owned())))
+                    }
+                }
+                return Ok(());
+            }
             State::Pausing(until, situation) => {
                 tokio::select! {
                     biased;
@@ -374,7 +419,7 @@ impl LeaderRequest {
         match &self.state {
             State::Waiting(ticket) if !ticket.keep_last(kept) => return None,
             State::Ended(..) => return None,
-            State::Waiting(_) | State::Probing(_) | State::Pausing(..) => {
+            State::Waiting(_) | State::Probing(_) | State::Pausing(..) | State::Refreshing(_) => {
                 self.payload.as_mut()?.keep_last(kept)
             }
         }

@@ -11,6 +11,7 @@ mod groups;
 mod harness;
 mod loopback;
 mod membership;
+mod new_topics;
 mod partition_manager;
 mod records;
 mod repair;

@@ -303,6 +303,7 @@ impl GroupConsumer {
         options: GroupOptions,
     ) -> Result<GroupConsumer, GroupFailure> {
         let positions = GroupPositions::new(partitions, group, topic);
+        positions.partitions.refresh().await?;
         positions.partitions.partitions(&positions.topic)?;
         positions.map().must_have_map().await?;
         if options.settings.begins_at_end {

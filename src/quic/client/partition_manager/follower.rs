@@ -13,7 +13,7 @@ use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
 
 /// Delay before the client contacts an unreachable cluster again.
-const PAUSE: Duration = Duration::from_millis(200);
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
 /// A change of the metadata, from [`PartitionManager::subscribe`](crate::PartitionManager::subscribe).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -78,8 +78,10 @@ impl Follower {
     pub(super) fn replace(&self, at: LogIndex, metadata: Metadata) {
         let mut copy = unpoisoned(self.copy.write());
         if at > copy.at {
+            if metadata != copy.metadata {
+                self.news.send(MetadataEvent::FetchedAnew(at));
+            }
             *copy = Copy { at, metadata };
-            self.news.send(MetadataEvent::FetchedAnew(at));
             self.at.set(at);
         }
     }

@@ -21,9 +21,9 @@ use std::sync::{Arc, RwLock};
 
 use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::follower::{Copy, Follower};
+use self::follower::{Copy, Follower, PAUSE};
 use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
@@ -50,6 +50,8 @@ pub use self::follower::MetadataEvent;
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;
+/// Reason for the timeout of a call that needs current metadata.
+pub(super) const NO_METADATA: &str = "the metadata has not arrived in time";
 
 /// Turns an opaque batch into records.
 pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
@@ -162,7 +164,8 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 ///
 /// The manager keeps a local copy of the cluster's metadata, and updates it in the background until it is dropped. Its
 /// synchronous methods, such as [`route`](Self::route), read that copy without a request, so their results can be
-/// slightly stale. Nodes detect a stale route by its leader epoch.
+/// slightly stale. Nodes detect a stale route by its leader epoch. Asynchronous calls, including those of producers and
+/// consumers, find every topic and partition whose creation had returned before they began.
 ///
 /// Open one manager per process, and share it in an `Arc` with each [`Producer`](crate::Producer),
 /// [`Consumer`](crate::Consumer) and [`GroupConsumer`](crate::GroupConsumer). All nodes of the cluster must have
@@ -284,7 +287,13 @@ impl PartitionManager {
             let assignments = planning::assign(metadata, &spec.name, (0, partitions), replicas)?;
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
-        let created = match self.order_planned(plan).await {
+        let client = self.client.begin_operation().await?;
+        let mut created = self.order_planned(&client, plan).await;
+        if matches!(created, Err(PartitionError::Assign(_))) {
+            self.refresh().await?;
+            created = self.order_planned(&client, plan).await;
+        }
+        let created = match created {
             // The topic may exist already, even if there are too few active nodes for a new one.
             Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
                 return self.compare(&spec, partitions).unwrap_or(Err(error));
@@ -310,6 +319,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
+        let client = self.begin_change().await?;
         let unknown = || PartitionError::TopicUnknown(name.to_owned());
         let length =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
@@ -320,7 +330,7 @@ impl PartitionManager {
             let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
             Ok(Command::AddPartitions { topic, from, assignments })
         };
-        match self.order_planned(plan).await {
+        match self.order_planned(&client, plan).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
                 if current == from.saturating_add(count) =>
@@ -340,12 +350,13 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::TopicVersionStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
+        let client = self.begin_change().await?;
         let found =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
         let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
-        match self.order(command).await {
+        match self.order(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
                 if self.with_metadata(|metadata| {
@@ -365,9 +376,10 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
+        let client = self.begin_change().await?;
         let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
         let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-        match self.order(Command::DeleteTopic { topic }).await {
+        match self.order(&client, Command::DeleteTopic { topic }).await {
             // The first copy of this command, or another command, has deleted the topic.
             Err(PartitionError::Refused(Refusal::TopicUnknown(_))) => Ok(()),
             done => done.map(|_| ()),
@@ -384,16 +396,16 @@ impl PartitionManager {
     /// Fails if the cluster cannot be reached or rejects the plan. The controller cancels a partly submitted plan.
     #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
+        let client = self.begin_change().await?;
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
-        let client = self.client.begin_operation().await?;
         for (number, part) in changes.chunks(length).enumerate() {
             let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
             let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
             let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
-            let Outcome::Planned(plan) = self.order_through(&client, command).await? else { continue };
+            let Outcome::Planned(plan) = self.order(&client, command).await? else { continue };
             begun = Some(plan);
         }
         Ok(begun)
@@ -407,10 +419,11 @@ impl PartitionManager {
     ///
     /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
+        let client = self.begin_change().await?;
         let plan = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
             .ok_or(PartitionError::NoPlan)?;
-        self.order(Command::CancelPlan { plan }).await?;
+        self.order(&client, Command::CancelPlan { plan }).await?;
         Ok(plan)
     }
 
@@ -423,10 +436,11 @@ impl PartitionManager {
     /// Returns [`PartitionError::NodeUnknown`] if the node has never registered. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
+        let client = self.begin_change().await?;
         for _ in 0..ATTEMPTS {
             let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
             let seen = seen.ok_or(PartitionError::NodeUnknown(node))?;
-            match self.order(Command::SetDraining { node, seen, is_draining }).await {
+            match self.order(&client, Command::SetDraining { node, seen, is_draining }).await {
                 Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
                 done => return done.map(|_| ()),
             }
@@ -618,8 +632,22 @@ impl PartitionManager {
     /// Makes the local copy include all changes that were acknowledged before this call. Concurrent calls share a
     /// request.
     pub(in crate::quic) async fn refresh(&self) -> Result<(), ClientError> {
-        let called = Instant::now();
-        let mut last = self.refreshed.lock().await;
+        self.refresh_since(Instant::now()).await
+    }
+
+    /// Refreshes a copy that lacks a topic or a partition. It retries through an outage, so the caller needs a deadline.
+    pub(super) async fn confirm_miss(&self, called: Instant) -> Result<(), ClientError> {
+        loop {
+            match self.refresh_since(called).await {
+                Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => sleep(PAUSE).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn refresh_since(&self, called: Instant) -> Result<(), ClientError> {
+        let last = timeout(self.client.patience(), self.refreshed.lock()).await;
+        let mut last = last.map_err(|_| ClientError::Unavailable(NO_METADATA.to_owned()))?;
         if last.is_none_or(|began| began <= called) {
             let began = Instant::now();
             let (at, metadata) = self.client.metadata().await?;
@@ -627,6 +655,15 @@ impl PartitionManager {
             *last = Some(began);
         }
         Ok(())
+    }
+
+    /// Admits a change, and refreshes the copy on which it is based. Returns the client that sends it.
+    ///
+    /// A refusal would come too late for that: it cannot tell a stale copy from a command that was sent twice.
+    async fn begin_change(&self) -> Result<Client, ClientError> {
+        let client = self.client.begin_operation().await?;
+        self.refresh().await?;
+        Ok(client)
     }
 
     /// Compares the existing topic of this name, if there is one, with the wanted configuration.
@@ -643,11 +680,7 @@ impl PartitionManager {
     }
 
     /// Executes a command and waits until the local copy includes it.
-    async fn order(&self, command: Command) -> Result<Outcome, PartitionError> {
-        self.order_through(&self.client, command).await
-    }
-
-    async fn order_through(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
+    async fn order(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
         let deadline = Instant::now() + self.client.patience();
         let ordered = client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
@@ -659,7 +692,7 @@ impl PartitionManager {
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
                 if self.at.get() < ordered.at.index =>
             {
-                let reason = format!("the metadata has not arrived in time; the last answer was: {refusal}");
+                let reason = format!("{NO_METADATA}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())
             }
             answer => Ok(answer?),
@@ -669,13 +702,14 @@ impl PartitionManager {
     /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone.
     async fn order_planned(
         &self,
+        client: &Client,
         plan: impl Fn(&Metadata) -> Result<Command, PartitionError>,
     ) -> Result<Outcome, PartitionError> {
         let mut attempt = 0;
         loop {
             attempt += 1;
             let command = self.with_metadata(&plan)?;
-            match self.order(command).await {
+            match self.order(client, command).await {
                 Err(PartitionError::Refused(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)))
                     if attempt < ATTEMPTS => {}
                 done => return done,

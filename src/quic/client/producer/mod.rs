@@ -28,7 +28,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{RwLock, RwLockWriteGuard, mpsc, oneshot};
+use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
@@ -37,6 +38,7 @@ use self::writer::Writer;
 use super::connections::CLOSED;
 use super::leader_request::Target;
 use super::lifecycle::Stage;
+use super::partition_manager::NO_METADATA;
 use super::rounds::Rounds;
 use crate::base::primitives::{lock, to_usize};
 use crate::base::rng::{Seed, Stream};
@@ -99,6 +101,8 @@ pub struct Producer {
     settings: ProducerSettings,
     queues: Mutex<Queues>,
     rounds: Arc<Rounds>,
+    /// Held by a record that waits for the metadata, until it is queued. The lock is fair, so no later record overtakes it.
+    lookup: RwLock<()>,
 }
 
 struct Queues {
@@ -122,7 +126,14 @@ impl Producer {
         let queues = Mutex::new(Queues { of: BTreeMap::new(), names, turn: 0 });
         let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
         let settings = ProducerSettings { timeout, patience, ..settings };
-        Producer { partitions, topic: topic.into(), settings, queues, rounds: Arc::default() }
+        Producer {
+            partitions,
+            topic: topic.into(),
+            settings,
+            queues,
+            rounds: Arc::default(),
+            lookup: RwLock::default(),
+        }
     }
 
     /// Writes a record to the partition of its key, and waits for the acknowledgement.
@@ -134,12 +145,7 @@ impl Producer {
     /// After [`ProduceFailure::Unknown`] or [`ProduceFailure::Ended`], the record may have been written. After any
     /// other error, it was not.
     pub async fn send(&self, record: Record) -> Result<Written, ProduceFailure> {
-        let by = match &record.key {
-            Some(key) => RouteBy::Key(key),
-            None => RouteBy::Partition(self.next_turn()?),
-        };
-        let partition = self.partitions.partition_for(&self.topic, by)?;
-        self.send_to(partition, record).await
+        self.write(None, Content::Record(record)).await
     }
 
     /// Writes a record to the partition with this number, regardless of its key.
@@ -148,7 +154,7 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_to(&self, partition: u32, record: Record) -> Result<Written, ProduceFailure> {
-        self.write(partition, Content::Record(record)).await
+        self.write(Some(partition), Content::Record(record)).await
     }
 
     /// Writes a batch in your own format to the partition with this number, and returns the offset of its first record.
@@ -161,22 +167,26 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_batch(&self, partition: u32, batch: OpaqueBatch) -> Result<Written, ProduceFailure> {
-        if !self.partitions.has_exchanges() {
-            let error = ClientError::NotUpgraded("opaque batches need feature level 5".to_owned());
-            return Err(PartitionError::from(error).into());
-        }
-        self.write(partition, Content::Batch(batch)).await
+        self.write(Some(partition), Content::Batch(batch)).await
     }
 
-    async fn write(&self, partition: u32, content: Content) -> Result<Written, ProduceFailure> {
+    async fn write(&self, partition: Option<u32>, content: Content) -> Result<Written, ProduceFailure> {
         let client = self.partitions.client();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
         let (result, mut written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
+        let is_next = self.lookup.try_read().is_ok();
+        let (partition, lookup) = if is_next && let Ok(partition) = self.select(partition, &content) {
+            (partition, None)
+        } else {
+            let (partition, lookup) = Box::pin(self.select_in_turn(partition, &content, deadline)).await?;
+            (partition, Some(lookup))
+        };
         let claim = Claim::default();
         let waiting = Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
         let queue = self.queue(partition);
         let queued = timeout_at(deadline, queue.send(waiting)).await;
+        drop(lookup);
         let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
         let ended = || match client.has_reached(Stage::Closed) {
             true if claim.take() => PartitionError::from(ClientError::Closed).into(),
@@ -189,6 +199,42 @@ impl Producer {
             Err(_) if claim.take() => Err(too_late()),
             Err(_) => written.await.map_err(|_| ended())?,
         }
+    }
+
+    /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
+    fn select(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
+        match (partition, content) {
+            (_, Content::Batch(_)) if !self.partitions.has_exchanges() => {
+                Err(ClientError::NotUpgraded("opaque batches need feature level 5".to_owned()).into())
+            }
+            (Some(partition), _) => Ok(partition),
+            (None, Content::Record(Record { key: Some(key), .. })) => {
+                self.partitions.partition_for(&self.topic, RouteBy::Key(key))
+            }
+            (None, _) => self.next_turn(),
+        }
+    }
+
+    /// Selects the partition after all earlier records are queued, and refreshes the metadata before it reports a miss.
+    async fn select_in_turn(
+        &self,
+        partition: Option<u32>,
+        content: &Content,
+        deadline: Instant,
+    ) -> Result<(u32, RwLockWriteGuard<'_, ()>), ProduceFailure> {
+        let called = Instant::now();
+        let select = async {
+            // A yield before the record has its place in the lock's queue would let a later one overtake it.
+            let lookup = unconstrained(self.lookup.write()).await;
+            if let Ok(partition) = self.select(partition, content) {
+                return Ok((partition, lookup));
+            }
+            self.partitions.confirm_miss(called).await?;
+            Ok::<_, PartitionError>((self.select(partition, content)?, lookup))
+        };
+        Ok(timeout_at(deadline, select)
+            .await
+            .map_err(|_| ProduceFailure::TooLate(NO_METADATA.to_owned()))??)
     }
 
     /// Returns the next partition that accepts records, or simply the next one if none does.

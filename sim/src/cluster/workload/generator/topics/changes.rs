@@ -1,12 +1,16 @@
 //! Changes the metadata, with a command or through the partition manager.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
 use rivven_cluster::PartitionManager;
 use rivven_cluster::client::{ClientError, NewTopic, PartitionError, TopicChanges};
 use rivven_cluster::id::TopicId;
 use rivven_cluster::partition::metadata::{Command, Metadata, NodeState, Refusal, TopicSpec};
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::primitives::{lock, to_usize};
 use tokio::time::Instant;
 
+use super::reads::look_up;
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::workload::generator::caller::{Caller, Made};
@@ -29,18 +33,32 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
     }
     let meanwhile = actor.meanwhile();
     match command {
-        command if actor.one_in(2) => propose(caller, command).await?,
+        command if actor.one_in(2) => {
+            let added = match &command {
+                Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
+                Command::AddPartitions { topic, from, .. } => {
+                    name_of(manager, *topic).map(|name| (name, *from))
+                }
+                _ => None,
+            };
+            propose(caller, command).await?;
+            if let Some((name, number)) = added {
+                look_up(actor, manager, name, number).await?;
+            }
+        }
         Command::CreateTopic { spec, assignments } => {
             create_topic(caller, manager, spec, assignments.len()).await?
         }
         Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
             configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
         }
-        Command::AddPartitions { topic, from, .. } => extend(caller, manager, topic, from).await?,
+        Command::AddPartitions { topic, .. } => extend(actor, manager, topic).await?,
         Command::DeleteTopic { topic } => {
-            let deleted = served(actor, manager.delete_topic(&name_of(manager, topic)?)).await?;
+            let name = name_of(manager, topic)?;
+            let deleted = served(actor, manager.delete_topic(&name)).await?;
             actor.claim(meanwhile, deleted, move |deleted, state| {
-                Some(deleted.is_ok() && state.topics.get(topic).is_none())
+                let is_gone = matches!(deleted, Ok(()) | Err(PartitionError::TopicUnknown(_)));
+                Some(is_gone && state.topics.named(&name).is_none())
             });
         }
         Command::SetDraining { node, is_draining, .. } => {
@@ -128,12 +146,12 @@ async fn create_topic(
         retention: spec.retention,
         ..NewTopic::new(&spec.name, u32::try_from(partitions).ok()?)
     };
+    let meanwhile = actor.meanwhile();
     let created = actor.call(manager.create_topic(topic)).await;
     if let Err(PartitionError::Client(error)) = created {
         return claim_no_effect(caller, error, spec.name, mark);
     }
-    // With too few nodes for a new topic, the manager compares with its own copy.
-    actor.claim(When::Since(caller.seen), created, move |created, state| {
+    actor.claim(meanwhile, created, move |created, state| {
         let found = state.topics.named(&spec.name);
         let same = found.filter(|(_, it)| it.spec == spec && it.partitions == partitions);
         Some(match created {
@@ -170,8 +188,8 @@ async fn configure(
         caller.seen = committed;
     }
     actor.claim(When::Since(committed), changed, move |changed, state| {
-        let Some(topic) = state.topics.get(id) else {
-            return Some(*changed == Err(Refusal::TopicUnknown(id).into()));
+        let Some((found, topic)) = state.topics.named(&name) else {
+            return Some(changed.as_ref().is_err_and(is_topic_unknown));
         };
         Some(match changed {
             Ok(()) => {
@@ -180,7 +198,7 @@ async fn configure(
                     && changes.retention.is_none_or(|it| it == topic.spec.retention)
             }
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && version != *current
+                topic.version == *current && (id, version) != (found, *current)
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
                 changes.min_in_sync > Some(topic.spec.replicas)
@@ -191,34 +209,30 @@ async fn configure(
     Some(())
 }
 
-async fn extend(
-    Caller { actor, seen, .. }: &Caller,
-    manager: &PartitionManager,
-    id: TopicId,
-    from: u32,
-) -> Made {
+async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
     let (name, count, meanwhile) = (name_of(manager, id)?, actor.pick([1, 1, 1, 2])?, actor.meanwhile());
-    let expected = match served(actor, manager.add_partitions(&name, count)).await? {
-        Ok(()) => from + count,
-        Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => current,
-        Err(error) => {
-            // The manager plans with its own copy.
-            actor.claim(When::Since(*seen), error, move |error, state| {
-                Some(match (error, state.topics.named(&name)) {
-                    (PartitionError::Refused(Refusal::TopicUnknown(id)), _) => {
-                        state.topics.get(*id).is_none()
-                    }
-                    (_, Some((_, topic))) => lacks_nodes(error, topic.spec.replicas, state),
-                    (_, None) => matches!(error, PartitionError::TopicUnknown(_)),
-                })
-            });
-            return None;
-        }
-    };
-    actor.claim(meanwhile, expected, move |expected, state| {
-        Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.partitions == to_usize(*expected)))
+    let added = served(actor, manager.add_partitions(&name, count)).await?;
+    // A success means that the topic has grown by this count from a size that it had during the call.
+    let sizes = Mutex::new(BTreeSet::new());
+    actor.claim(meanwhile, added, move |added, state| {
+        let Some((_, topic)) = state.topics.named(&name) else {
+            return Some(added.as_ref().is_err_and(is_topic_unknown));
+        };
+        let mut sizes = lock(&sizes);
+        sizes.insert(topic.partitions);
+        Some(match added {
+            Ok(()) => sizes.iter().any(|size| sizes.contains(&(size + to_usize(count)))),
+            Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => {
+                sizes.len() > 1 && sizes.contains(&to_usize(*current))
+            }
+            Err(error) => lacks_nodes(error, topic.spec.replicas, state),
+        })
     });
     Some(())
+}
+
+fn is_topic_unknown(error: &PartitionError) -> bool {
+    matches!(error, PartitionError::TopicUnknown(_) | PartitionError::Refused(Refusal::TopicUnknown(_)))
 }
 
 /// Returns the result of a call, unless its request has failed.

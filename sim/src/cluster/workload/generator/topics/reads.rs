@@ -1,11 +1,13 @@
 //! Reads the metadata, from the cluster or from the partition manager's copy.
 
-use rivven_cluster::client::{MetadataEvent, PartitionError, RouteBy};
+use std::sync::Arc;
+
+use rivven_cluster::client::{ConsumeFailure, MetadataEvent, PartitionError, RouteBy, StartAt};
 use rivven_cluster::id::{LogIndex, PartitionId};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::partition::planner::PlanNode;
 use rivven_cluster::primitives::to_usize;
-use rivven_cluster::{Client, PartitionManager};
+use rivven_cluster::{Client, Consumer, PartitionManager};
 use tokio::time::timeout;
 
 use crate::cluster::checkers::{State, When};
@@ -46,6 +48,29 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
                 Some(found.record.as_ref() == state.metadata.node(node) && found.replicas == replicas)
             });
         }
+    }
+    Some(())
+}
+
+/// Uses a partition that the manager's copy may lack. It is unknown only if it did not exist at some time during the call.
+pub(super) async fn look_up(
+    actor: &Actor,
+    manager: &Arc<PartitionManager>,
+    name: String,
+    number: u32,
+) -> Made {
+    let mut consumer = Consumer::new(Arc::clone(manager), &name, number, StartAt::Earliest);
+    let meanwhile = actor.meanwhile();
+    let failure = timeout(actor.millis(50, 300), consumer.offsets()).await.ok()?.err()?;
+    if let ConsumeFailure::Partition(
+        PartitionError::TopicUnknown(_)
+        | PartitionError::PartitionUnknown { .. }
+        | PartitionError::TopicReplaced(_),
+    ) = failure
+    {
+        actor.claim(meanwhile, failure, move |_, state| {
+            Some(state.topics.named(&name).is_none_or(|(_, topic)| topic.partitions <= to_usize(number)))
+        });
     }
     Some(())
 }
