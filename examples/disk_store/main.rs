@@ -36,7 +36,7 @@ const USAGE: &str = "usage: disk_store DIR run | put KEY VALUE | add KEY N | get
 /// Opens the database. redb compares its checksums only on request.
 fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
     let path = directory.join("state.redb");
-    Stored::release_reserve(directory)?;
+    Stored::prepare_directory(directory)?;
     let database = redb::Builder::new().set_cache_size(64 << 20).create(&path);
     let mut database = database.map_err(|error| format!("{}: {error}", path.display()))?;
     if checks && !database.check_integrity()? {
@@ -90,6 +90,7 @@ async fn carry_out(arguments: &[&str]) -> DatabaseResult<Bytes> {
                 .into()
         }
         ["compact"] => {
+            Stored::prepare_directory(directory)?;
             redb::Database::open(directory.join("state.redb"))?.compact().map(|_| "compacted".into())?
         }
         _ => return Err(USAGE.into()),

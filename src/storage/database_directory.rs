@@ -18,17 +18,38 @@ impl Stored {
         self.folder(SystemFolder::of_others(path.as_ref()))
     }
 
-    /// Deletes the file `state.reserve` in a [directory](Stored::directory) if the disk has less free space than that.
+    /// Prepares a [directory](Stored::directory) for a start. Call it before you open the engine.
     ///
-    /// Call it before you open the engine, which may have to write in order to recover from a crash.
+    /// - It deletes the file `state.reserve` if the disk has less free space than that, because the engine may have to write in
+    ///   order to recover from a crash.
+    /// - On Linux, it syncs the files and evicts them from the page cache. After a failed sync, the cache can have pages that
+    ///   will never reach the disk, and an engine that builds on them corrupts its database.
+    ///
+    /// Subdirectories are not included, so also call it for each one in which the engine has files.
     ///
     /// # Errors
     ///
     /// The error of the file system, with the path.
-    pub fn release_reserve(path: impl AsRef<Path>) -> io::Result<()> {
+    pub fn prepare_directory(path: impl AsRef<Path>) -> io::Result<()> {
         let directory = InFolder(SystemFolder::of_others(path.as_ref()));
-        let is_needed = directory.free_bytes() < directory.length(BALLAST)?;
-        if is_needed { directory.remove(BALLAST) } else { Ok(()) }
+        if directory.free_bytes() < directory.length(BALLAST)? {
+            directory.remove(BALLAST)?;
+        }
+        #[cfg(target_os = "linux")]
+        for name in directory.on("", Folder::list)? {
+            directory.on(&name, |folder| folder.evict(&name))?;
+        }
+        Ok(())
+    }
+
+    /// Renamed to [`Stored::prepare_directory`].
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system, with the path.
+    #[deprecated(since = "0.1.5", note = "renamed to `prepare_directory`")]
+    pub fn release_reserve(path: impl AsRef<Path>) -> io::Result<()> {
+        Stored::prepare_directory(path)
     }
 
     /// Sets the [directory](Stored::directory) on any file system, such as that of the simulator.

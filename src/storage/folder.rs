@@ -195,6 +195,30 @@ impl SystemFolder {
         }
     }
 
+    /// Syncs a file and drops its cached pages, so that reads return what the disk has.
+    ///
+    /// Skips anything but a regular file that this process can write.
+    #[cfg(target_os = "linux")]
+    pub(super) fn evict(&self, name: &str) -> io::Result<()> {
+        use io::ErrorKind::{ExecutableFileBusy, NotFound, PermissionDenied, ReadOnlyFilesystem};
+        if !self.path.join(name).is_file() {
+            return Ok(());
+        }
+        let file = match self.open(name) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ExecutableFileBusy | NotFound | PermissionDenied | ReadOnlyFilesystem
+                ) =>
+            {
+                return Ok(());
+            }
+            opened => opened?,
+        };
+        file.sync_data()?;
+        Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
+    }
+
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn locking(self, name: &str) -> io::Result<Option<SystemFolder>> {

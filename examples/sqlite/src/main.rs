@@ -33,7 +33,7 @@ fn open(directory: &Path, migrations: &'static [&str]) -> DatabaseResult<(Store,
     let path = directory.join(FILE);
     let lock = std::fs::File::create(path.with_extension("lock"))?;
     lock.try_lock().map_err(|_| format!("{} is in use; stop its node first", path.display()))?;
-    Stored::release_reserve(directory)?;
+    Stored::prepare_directory(directory)?;
     match Store::open(path.clone(), migrations) {
         Ok(store) => Ok((store, lock)),
         Err(error) if error.is::<MigrationError>() => Err(error),

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use rivven_cluster::state_machine::{DatabaseResult, Deadline};
 use rivven_cluster::wire::codec;
+use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::{Assign, ValueRef};
@@ -46,6 +47,8 @@ impl Sandbox {
         let mut sandbox = Sandbox { connection: Connection::open(path)?, is_restricted: Arc::default() };
         let is_restricted = Arc::clone(&sandbox.is_restricted);
         sandbox.connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, ROW_BYTES_MAX)?;
+        // After a failed sync, a checkpoint would copy pages that only the cache has, and a power loss could tear the database.
+        sandbox.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         sandbox.connection.authorizer(Some(move |asked: AuthContext<'_>| {
             let is_denied = is_restricted.load(Ordering::Relaxed) && !is_allowed(asked.action, access);
             if is_denied { Authorization::Deny } else { Authorization::Allow }

@@ -80,7 +80,6 @@ impl Store {
 
 fn open_writer(path: &Path) -> DatabaseResult<Sandbox> {
     let writer = Sandbox::open(path, Access::Command)?;
-    // After a failed sync, the write-ahead log may exist only in the page cache. The checkpoint writes it again.
     writer.execute_batch(&format!(
         "PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
          PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 8388608; PRAGMA cache_size = -32768;

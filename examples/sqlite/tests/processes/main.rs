@@ -76,6 +76,8 @@ async fn damaged_backup_is_refused_before_it_replaces_the_database() -> Database
             .output()
     };
     assert!(run(&["backup", "intact"])?.status.success());
+    let checkpoint = || Store::open(path.clone(), MIGRATIONS).map(drop);
+    checkpoint()?;
     let intact = std::fs::read(&path)?;
 
     // The third page is the root of the accounts. As with a running cluster, nothing checks it for this backup.
@@ -83,6 +85,7 @@ async fn damaged_backup_is_refused_before_it_replaces_the_database() -> Database
     let open = || DatabaseResult::Ok(Stored::open(Store::open(path.clone(), MIGRATIONS)?)?);
     let file = NodeFile::read(&directory.join("node.yaml"))?;
     file.back_up(open()?.directory(&directory), &directory.join("damaged"))?;
+    checkpoint()?;
     std::fs::write(&path, &intact)?;
     std::fs::remove_dir_all(directory.join("data"))?;
 

@@ -29,6 +29,11 @@ struct Bank {
     is_split: bool,
 }
 
+fn open(disk: &Device, migrations: &'static [&str]) -> DatabaseResult<Store> {
+    disk.evict_cache();
+    Store::open(Mount::new(disk.files(), FILE), migrations)
+}
+
 /// Draws a command. Some name a missing account, or overdraw one.
 fn command(choices: &mut Stream) -> Bytes {
     let [payer, payee] = [(); 2].map(|()| choices.below(ACCOUNTS + 5));
@@ -55,7 +60,7 @@ impl Application for Bank {
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Stored> {
-        let store = Store::open(Mount::new(disk.files(), FILE), &MIGRATIONS[..release.into()])?;
+        let store = open(&disk, &MIGRATIONS[..release.into()])?;
         let stored = if self.is_split { Stored::open(Split(store)) } else { Stored::open(store) }?;
         // With a short journal, nodes also have to copy the file.
         Ok(stored.folder(disk.files()).journal_bytes(2000))
@@ -134,7 +139,7 @@ macro_rules! rig {
     };
 }
 
-rig!(Simulated, Store, Device, |disk: Device| Store::open(Mount::new(disk.files(), FILE), MIGRATIONS));
+rig!(Simulated, Store, Device, |disk: Device| open(&disk, MIGRATIONS));
 rig!(OnFiles, Store, Directory, |directory: Directory| Store::open(directory.path().join(FILE), MIGRATIONS));
 rig!(SplitOnFiles, Split, Directory, |directory| OnFiles::open(directory).map(Split));
 

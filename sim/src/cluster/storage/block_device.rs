@@ -125,6 +125,14 @@ impl Device {
         self.files.set_capacity(to_usize(bytes));
     }
 
+    /// Evicts the device and its files from the page cache, as `Stored::prepare_directory` does for real files.
+    ///
+    /// Call it where your program calls that: before it opens its engine.
+    pub fn evict_cache(&self) {
+        lock(&self.disk).change(Contents::evict);
+        self.files.evict_cache();
+    }
+
     /// Returns the space that the device takes on its disk.
     fn allocated_bytes(&self) -> usize {
         let written = lock(&self.disk).now().seen().allocated();

@@ -174,6 +174,10 @@ impl SimFolder {
         folder
     }
 
+    pub(super) fn evict_cache(&self) {
+        lock(&self.disk).change(Contents::evict);
+    }
+
     pub(super) fn keep_own_name(&self) {
         lock(&self.disk).change(|files| files.is_named = true);
     }

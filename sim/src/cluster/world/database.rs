@@ -19,7 +19,7 @@ pub(super) fn is_on_disk(app: &impl Application) -> bool {
 }
 
 impl DatabaseDisk {
-    /// Opens the state machine of a release. A new database is created atomically, and an operator deletes a corrupt one.
+    /// Opens the state machine of a release. A new database is created atomically.
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
         let faults = self.device.disk_faults().or(self.device.files().disk_faults());
         self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
@@ -31,8 +31,7 @@ impl DatabaseDisk {
         }
         self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
         self.settle();
-        if machine.is_err() && (is_new || (self.may_be_corrupt && !self.may_fail)) {
-            self.may_fail |= self.may_be_corrupt;
+        if machine.is_err() && is_new {
             self.replace(DatabaseImage::default());
         }
         machine
@@ -52,7 +51,6 @@ impl DatabaseDisk {
     /// Sets the faults that the disk reports. What it does silently is for the database to detect, not for the node.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
         self.may_fail |= faults.is_full || faults.is_unreadable || faults.fails_next_sync;
-        self.may_be_corrupt |= faults.fails_next_sync;
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 

@@ -55,8 +55,6 @@ pub(super) struct DatabaseDisk {
     pub(super) is_used: bool,
     /// Whether a fault explains an error of the database since it was opened.
     pub(super) may_fail: bool,
-    /// Whether a sync may have failed, after which the page cache can hide that the disk lacks some pages.
-    pub(super) may_be_corrupt: bool,
     /// Whether it may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
     /// Whether the node has had a state in this database, and a directory in which to receive the next one.

@@ -31,6 +31,8 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 ///   [`commit`](Database::commit) ends it.
 /// - **A commit is atomic**, and includes the journal. A crash may lose the latest commits, but none that was synced,
 ///   and none without all later ones.
+/// - **A restart builds only on what is on the disk.** After a failed sync, the page cache can have more. Call
+///   [`Stored::prepare_directory`](super::Stored::prepare_directory) before you open the engine.
 /// - **Changes are deterministic**, as for any [`StateMachine`](crate::StateMachine).
 /// - **A new database has no rows** before [`initialize`](Database::initialize).
 /// - **It can be copied**, by one [`CopyMethod`].

@@ -23,6 +23,11 @@ pub trait Medium: Default {
     /// Returns the medium as a new process finds it.
     fn attach(&self) -> Self;
 
+    /// Returns the simulated disk, on which the suite lets syncs fail.
+    fn device(&self) -> Option<&Device> {
+        None
+    }
+
     /// Returns the directory in which a copy of the database arrives.
     #[doc(hidden)]
     fn folder(&self) -> Option<impl Folder> {
@@ -52,6 +57,10 @@ impl Medium for Device {
 
     fn attach(&self) -> Device {
         Device::attach(self)
+    }
+
+    fn device(&self) -> Option<&Device> {
+        Some(self)
     }
 
     fn folder(&self) -> Option<impl Folder> {

@@ -3,20 +3,23 @@
 //! Each test compares a database with a twin that gets the same commands on a disk without faults.
 
 mod child;
+mod failed_sync;
 mod medium;
+mod rig;
 
-use core::time::Duration;
-
-use bytes::Bytes;
 use rivven_cluster::driver::{FileBytes as _, Folder as _};
-use rivven_cluster::id::LogIndex;
-use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::primitives::to_usize;
-use rivven_cluster::rng::{Seed, Stream};
-use rivven_cluster::state_machine::{Context, CopyMethod, Database, DatabaseResult, ReceivedFile, View};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::state_machine::{CopyMethod, Database, ReceivedFile};
 
 use self::child::Order;
+pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
+pub use self::rig::DatabaseRig;
+use self::rig::{
+    Contents, Rows, SOUND, Versioned, apply, commit, committed, contents, create, history, last_commit,
+    rows_after, sync, view_of,
+};
 use super::block_device::Cut;
 
 /// Number of transactions in a test.
@@ -25,139 +28,6 @@ const TRANSACTIONS: u64 = 12;
 const KILLS: usize = 40;
 /// Length of a read of the file of a view, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-const SOUND: &str = "the disk has no fault";
-
-/// A [`Database`] under test, and its workload.
-pub trait DatabaseRig {
-    /// The database.
-    type Database: Database;
-    /// A [`Device`](super::block_device::Device) if the engine can run on it or on its files, which tests power loss. Otherwise
-    /// a [`Directory`], for which the suite kills a child process.
-    type Medium: Medium;
-
-    /// Opens the database, or creates it.
-    ///
-    /// # Errors
-    ///
-    /// The error of the database, which fails the test.
-    fn open(medium: Self::Medium) -> DatabaseResult<Self::Database>;
-
-    /// Draws a command. Most commands should change a row.
-    fn command(choices: &mut Stream) -> Bytes;
-}
-
-type Rows = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// The rows of a view, and the records of its journal.
-type Contents = (Rows, Vec<u64>);
-
-/// A view, and the version of its rows.
-struct Versioned(Box<dyn View>, u16);
-
-fn latest_version(database: &impl Database) -> u16 {
-    *database.rules().versions().end()
-}
-
-fn view_of(database: &impl Database) -> Versioned {
-    Versioned(database.view().expect(SOUND), latest_version(database))
-}
-
-fn rows_after(Versioned(view, version): &Versioned, after: Option<&[u8]>, limit: usize) -> Rows {
-    let mut rows = Rows::new();
-    let mut add = |key: &[u8], value: &[u8]| {
-        assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
-        rows.push((key.to_vec(), value.to_vec()));
-        rows.len() < limit
-    };
-    view.rows_as(*version, after, &mut add).expect(SOUND);
-    rows
-}
-
-/// Reads a view. Each record holds its own number.
-fn contents(view: &Versioned) -> Contents {
-    let first_from = |from: u64| {
-        let (number, record) = view.0.journal(from).expect(SOUND)?;
-        assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
-        assert!(number >= from, "`journal({from})` must not return record {number}");
-        Some(number)
-    };
-    (
-        rows_after(view, None, usize::MAX),
-        core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
-    )
-}
-
-fn committed(database: &impl Database) -> Contents {
-    contents(&view_of(database))
-}
-
-fn context_at(database: &impl Database, index: u64) -> Context {
-    let mut context = Context::new(LogIndex::new(index), FEATURE_LEVEL);
-    context.version = latest_version(database);
-    context.time = Duration::from_secs(index);
-    context
-}
-
-/// Creates a database as a node does, and raises it to its latest version.
-fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
-    let mut database = R::open(medium.attach()).expect(SOUND);
-    let new = contents(&Versioned(database.view().expect(SOUND), 1));
-    assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
-    database.initialize().expect(SOUND);
-    if latest_version(&database) > 1 {
-        database.raised(&context_at(&database, 1)).expect(SOUND);
-    }
-    sync(&mut database);
-    database
-}
-
-fn sync(database: &mut impl Database) {
-    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(SOUND);
-}
-
-/// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
-fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
-    let mut choices = Seed::new(seed).stream("commands", number);
-    let apply = |place| {
-        let mut context = context_at(database, number * 10 + place);
-        context.session = Some(LogIndex::new(number));
-        database.apply(&context, &R::command(&mut choices)).expect(SOUND)
-    };
-    let answers = (0..number % 5).map(apply).collect();
-    let context = context_at(database, number * 10 + 9);
-    if database.next_deadline().expect(SOUND).is_some_and(|deadline| deadline <= context.time) {
-        database.deadline_reached(&context).expect(SOUND);
-    }
-    if number.is_multiple_of(4) {
-        database.session_ended(&context, LogIndex::new(number - 2)).expect(SOUND);
-    }
-    answers
-}
-
-/// Commits transaction `number` with a new record, and deletes an old one. The numbers differ in several bytes.
-fn commit(database: &mut impl Database, number: u64, sync: bool) {
-    let (new, old) = (number * 255, number.saturating_sub(3) * 255);
-    database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync).expect(SOUND);
-    if sync {
-        database.sync_commits().expect(SOUND);
-    }
-}
-
-/// Returns what a database holds after each of its first transactions, beginning with none.
-fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Contents> {
-    let medium = R::Medium::default();
-    let mut twin = create::<R>(&medium);
-    let mut all = vec![committed(&twin)];
-    for number in 1..=transactions {
-        apply::<R>(&mut twin, seed, number);
-        commit(&mut twin, number, false);
-        let (rows, records) = committed(&twin);
-        let expected: Vec<u64> = (number.saturating_sub(2).max(1)..=number).map(|kept| kept * 255).collect();
-        assert_eq!(records, expected, "`commit` must apply all changes of the journal");
-        all.push((rows, records));
-    }
-    all
-}
 
 /// Checks that a view shows exactly the commits before it, and that commands are deterministic.
 ///
@@ -248,7 +118,7 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
 /// Returns the last commit in the journal after a crash, and the contents.
 fn reopen<R: DatabaseRig>(medium: &R::Medium) -> (u64, Contents) {
     let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
-    (found.1.last().map_or(0, |record| record / 255), found)
+    (last_commit(&found), found)
 }
 
 fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced: u64, cut: Cut) {
@@ -404,6 +274,7 @@ macro_rules! database_suite {
             fn commit_is_atomic_and_synced_commit_survives_a_power_loss() {
                 for seed in 1..=3 {
                     suite::commits_are_atomic::<$rig>(seed);
+                    suite::survives_failed_syncs::<$rig>(seed);
                 }
             }
 

@@ -60,6 +60,7 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     pub(super) fn open(disk: Device, limits: OnDisk) -> DatabaseResult<Self> {
+        disk.evict_cache();
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
         let mut ledger = LedgerOnDisk {
             open: None,

@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
     pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
         let database = &self.hosts[super::place(node)].disk.database;
         // Without room for two states, a node deletes the old one.
-        let is_promised = database.keeps_state && !database.may_be_corrupt && !self.app.has_hoarders();
+        let is_promised = database.keeps_state && !self.app.has_hoarders();
         if !is_promised || durable.snapshot.is_none() || !damaged_nodes(&self.scenario.faults).is_empty() {
             return;
         }

@@ -1,0 +1,104 @@
+//! Restarts a database after failed syncs, with the page cache that they have left.
+
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::rng::{Seed, Stream};
+
+use super::medium::Medium;
+use super::rig::{Contents, DatabaseRig, apply, committed, create, history, last_commit, try_commit};
+use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::kit::runtime::choice::pick;
+
+/// Number of databases in a test, and of the processes that open each one.
+const DATABASES: u64 = 40;
+const PROCESSES: u64 = 6;
+/// Most commits of a process.
+const COMMITS_MAX: u64 = 3;
+const ADVICE: &str =
+    "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";
+
+/// Checks that a restart after a failed sync loses no synced commit, neither at once nor in a later power loss.
+///
+/// Only a [`Device`](crate::cluster::storage::block_device::Device) can fail a sync, so this does nothing on another medium.
+///
+/// # Panics
+///
+/// Panics if the database violates this.
+pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
+    if R::Medium::default().device().is_none() {
+        return;
+    }
+    let history = history::<R>(seed, PROCESSES * COMMITS_MAX);
+    let mut random = Seed::new(seed).stream("failed syncs", 0);
+    for _ in 0..DATABASES {
+        let medium = R::Medium::default();
+        drop(create::<R>(&medium));
+        let mut run = Run::<R> { medium, seed, history: &history, synced: 0 };
+        for _ in 0..PROCESSES {
+            run.medium.settle();
+            let mut database = run.process(&mut random);
+            // A node that halts closes its database, unless it is killed first.
+            if random.chance(1, 2) {
+                drop(database.take());
+            }
+            if random.chance(1, 2) {
+                run.medium.settle();
+            }
+            let cut = *pick(&mut random, &[Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered]);
+            run.medium.cut(cut, &mut random);
+            drop(database);
+        }
+        run.medium.cut(Cut::Lost, &mut random);
+        run.open(false);
+    }
+}
+
+struct Run<'a, R: DatabaseRig> {
+    medium: R::Medium,
+    seed: u64,
+    history: &'a [Contents],
+    /// The last commit whose sync has succeeded.
+    synced: u64,
+}
+
+impl<R: DatabaseRig> Run<'_, R> {
+    /// Opens the database and commits, until the first error.
+    fn process(&mut self, random: &mut Stream) -> Option<R::Database> {
+        let (mut database, last) = self.open(random.chance(1, 6))?;
+        for number in last + 1..=last + random.below(COMMITS_MAX + 1) {
+            self.set_fault(false);
+            apply::<R>(&mut database, self.seed, number);
+            let fails = random.chance(1, 3);
+            self.set_fault(fails);
+            if let Err(error) = try_commit(&mut database, number, true) {
+                assert!(fails, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
+                break;
+            }
+            self.medium.settle();
+            self.synced = number;
+        }
+        Some(database)
+    }
+
+    /// Returns the database with its last commit, unless a sync `fails` meanwhile.
+    fn open(&self, fails: bool) -> Option<(R::Database, u64)> {
+        self.set_fault(fails);
+        let database = match R::open(self.medium.attach()) {
+            Ok(database) => database,
+            Err(_) if fails => return None,
+            Err(error) => panic!("after a failed sync, the database does not open ({error}); {ADVICE}"),
+        };
+        let found = committed(&database);
+        let last = last_commit(&found);
+        assert!(
+            last >= self.synced && self.history.get(to_usize(last)) == Some(&found),
+            "after a failed sync, the database lacks commit {}, or the rows of commit {last}; {ADVICE}",
+            self.synced
+        );
+        Some((database, last))
+    }
+
+    fn set_fault(&self, fails_next_sync: bool) {
+        let device = self.medium.device().expect("the test runs only on a device");
+        device.set_disk_faults(DiskFaults { fails_next_sync, ..DiskFaults::default() });
+    }
+}

@@ -1,0 +1,151 @@
+//! A database under test, and the numbered transactions that all tests apply to it.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{Context, Database, DatabaseResult, View};
+
+use super::medium::Medium;
+
+pub(super) const SOUND: &str = "the disk has no fault";
+
+/// A [`Database`] under test, and its workload.
+pub trait DatabaseRig {
+    /// The database.
+    type Database: Database;
+    /// A [`Device`](crate::cluster::storage::block_device::Device) if the engine can run on it or on its files, which tests power loss. Otherwise
+    /// a [`Directory`](super::Directory), for which the suite kills a child process.
+    type Medium: Medium;
+
+    /// Opens the database, or creates it.
+    ///
+    /// # Errors
+    ///
+    /// The error of the database, which fails the test.
+    fn open(medium: Self::Medium) -> DatabaseResult<Self::Database>;
+
+    /// Draws a command. Most commands should change a row.
+    fn command(choices: &mut Stream) -> Bytes;
+}
+
+pub(super) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The rows of a view, and the records of its journal.
+pub(super) type Contents = (Rows, Vec<u64>);
+
+/// A view, and the version of its rows.
+pub(super) struct Versioned(pub(super) Box<dyn View>, pub(super) u16);
+
+fn latest_version(database: &impl Database) -> u16 {
+    *database.rules().versions().end()
+}
+
+pub(super) fn view_of(database: &impl Database) -> Versioned {
+    Versioned(database.view().expect(SOUND), latest_version(database))
+}
+
+pub(super) fn rows_after(Versioned(view, version): &Versioned, after: Option<&[u8]>, limit: usize) -> Rows {
+    let mut rows = Rows::new();
+    let mut add = |key: &[u8], value: &[u8]| {
+        assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
+        rows.push((key.to_vec(), value.to_vec()));
+        rows.len() < limit
+    };
+    view.rows_as(*version, after, &mut add).expect(SOUND);
+    rows
+}
+
+/// Reads a view. Each record holds its own number.
+pub(super) fn contents(view: &Versioned) -> Contents {
+    let first_from = |from: u64| {
+        let (number, record) = view.0.journal(from).expect(SOUND)?;
+        assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
+        assert!(number >= from, "`journal({from})` must not return record {number}");
+        Some(number)
+    };
+    (
+        rows_after(view, None, usize::MAX),
+        core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
+    )
+}
+
+pub(super) fn committed(database: &impl Database) -> Contents {
+    contents(&view_of(database))
+}
+
+fn context_at(database: &impl Database, index: u64) -> Context {
+    let mut context = Context::new(LogIndex::new(index), FEATURE_LEVEL);
+    context.version = latest_version(database);
+    context.time = Duration::from_secs(index);
+    context
+}
+
+/// Creates a database as a node does, and raises it to its latest version.
+pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
+    let mut database = R::open(medium.attach()).expect(SOUND);
+    let new = contents(&Versioned(database.view().expect(SOUND), 1));
+    assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
+    database.initialize().expect(SOUND);
+    if latest_version(&database) > 1 {
+        database.raised(&context_at(&database, 1)).expect(SOUND);
+    }
+    sync(&mut database);
+    database
+}
+
+pub(super) fn sync(database: &mut impl Database) {
+    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(SOUND);
+}
+
+/// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
+pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
+    let mut choices = Seed::new(seed).stream("commands", number);
+    let apply = |place| {
+        let mut context = context_at(database, number * 10 + place);
+        context.session = Some(LogIndex::new(number));
+        database.apply(&context, &R::command(&mut choices)).expect(SOUND)
+    };
+    let answers = (0..number % 5).map(apply).collect();
+    let context = context_at(database, number * 10 + 9);
+    if database.next_deadline().expect(SOUND).is_some_and(|deadline| deadline <= context.time) {
+        database.deadline_reached(&context).expect(SOUND);
+    }
+    if number.is_multiple_of(4) {
+        database.session_ended(&context, LogIndex::new(number - 2)).expect(SOUND);
+    }
+    answers
+}
+
+/// Commits transaction `number` with a new record, and deletes an old one. The numbers differ in several bytes.
+pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
+    let (new, old) = (number * 255, number.saturating_sub(3) * 255);
+    database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync)?;
+    if sync { database.sync_commits() } else { Ok(()) }
+}
+
+pub(super) fn commit(database: &mut impl Database, number: u64, sync: bool) {
+    try_commit(database, number, sync).expect(SOUND);
+}
+
+/// Returns what a database holds after each of its first transactions, beginning with none.
+pub(super) fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Contents> {
+    let medium = R::Medium::default();
+    let mut twin = create::<R>(&medium);
+    let mut all = vec![committed(&twin)];
+    for number in 1..=transactions {
+        apply::<R>(&mut twin, seed, number);
+        commit(&mut twin, number, false);
+        let (rows, records) = committed(&twin);
+        let expected: Vec<u64> = (number.saturating_sub(2).max(1)..=number).map(|kept| kept * 255).collect();
+        assert_eq!(records, expected, "`commit` must apply all changes of the journal");
+        all.push((rows, records));
+    }
+    all
+}
+
+pub(super) fn last_commit((_, records): &Contents) -> u64 {
+    records.last().map_or(0, |record| record / 255)
+}
