@@ -53,6 +53,11 @@ impl Replicated for Counters {
         Rules::new("counters", 1..=1)
     }
 
+    /// On a full disk, no counter is added.
+    fn grows(&self, name: &String) -> bool {
+        !self.totals.contains_key(name)
+    }
+
     fn apply(&mut self, _context: &Context, name: String) -> u64 {
         let total = self.totals.entry(name.clone()).or_default();
         *total = total.saturating_add(1);

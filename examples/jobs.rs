@@ -76,6 +76,11 @@ impl Replicated for Jobs {
         Rules::new("jobs", 1..=1)
     }
 
+    /// On a full disk, workers can still empty the queue.
+    fn grows(&self, command: &Command) -> bool {
+        matches!(command, Command::Submit(_))
+    }
+
     fn apply(&mut self, context: &Context, command: Command) -> Option<(LogIndex, String)> {
         match command {
             Command::Submit(task) => {

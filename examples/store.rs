@@ -67,6 +67,11 @@ impl Replicated for Store {
         }
     }
 
+    /// On a full disk, only deletions are accepted.
+    fn grows(&self, command: &Command) -> bool {
+        !matches!(command, Command::Delete { .. })
+    }
+
     fn apply(&mut self, context: &Context, command: Command) -> Option<String> {
         match command {
             Command::Set { key, value } => self.0.insert(key, value),

@@ -135,6 +135,11 @@ impl Database for Store {
         Ok(answer)
     }
 
+    /// On a full disk, only deletions are accepted.
+    fn grows(&self, command: &[u8]) -> bool {
+        !matches!(codec::decode(command), Ok(Command::Put(_, value)) if value.is_empty())
+    }
+
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
         self.changes.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         Ok(())

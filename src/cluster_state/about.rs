@@ -17,7 +17,7 @@ pub struct MachineStatus {
     pub in_force: Option<RulesInForce>,
     /// On the leader, the members that must support the next version before the leader activates it.
     pub waits_for: Vec<NodeId>,
-    /// The first divergence that this node has detected between its state machine and a leader's.
+    /// The first divergence that this node has detected between its state machine and another node's.
     pub difference: Option<Difference>,
     /// Index of the last entry that the node has applied.
     pub applied: LogIndex,
@@ -44,13 +44,13 @@ pub struct Difference {
     pub node: NodeId,
     /// The oldest and latest state machine versions that this node's binary supports.
     pub supports: (u16, u16),
-    /// The leader that the node compared itself with.
+    /// The node that it compared itself with: a leader, or a member of a quorum that contradicts it.
     pub leader: NodeId,
-    /// The oldest and latest state machine versions that the leader's binary supports.
+    /// The oldest and latest state machine versions that the other node's binary supports.
     pub leader_supports: (u16, u16),
     /// The version that was active when the node detected the divergence.
     pub version: u16,
-    /// The index after which a command produced different answers, or `None` if only the states differ.
+    /// The index after which a command produced different answers, if that is known.
     pub after: Option<LogIndex>,
     /// Index up to which the nodes were compared.
     pub until: LogIndex,

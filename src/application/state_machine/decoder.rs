@@ -2,6 +2,8 @@
 
 use core::any::Any;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::RestoreError;
 
 /// A function that decodes one snapshot without access to the running state machine.
@@ -51,6 +53,8 @@ pub(crate) struct Verified {
     pub(crate) encoding: Encoding,
     /// Whether the state was restored from a snapshot of the same version in another encoding.
     pub(crate) is_converted: bool,
+    /// For a custom encoding, a hash of the value that ignores the order within collections.
+    pub(crate) content: Option<u64>,
 }
 
 /// The encodings that a binary can exchange for each other without a new version.
@@ -72,4 +76,13 @@ impl Verified {
             None => decoded.0.downcast_ref().copied().unwrap_or_default(),
         }
     }
+}
+
+/// Hashes the bytes of an encoding regardless of their order, in which those of two equal `HashMap`s differ.
+pub(crate) fn hash_of_histogram(bytes: &[u8]) -> u64 {
+    let mut counts = [0_u64; 256];
+    for byte in bytes {
+        counts[usize::from(*byte)] += 1;
+    }
+    xxh3_64(counts.map(u64::to_le_bytes).as_flattened())
 }

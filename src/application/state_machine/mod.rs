@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
-pub(crate) use self::decoder::{Encoding, Verified};
+pub(crate) use self::decoder::{Encoding, Verified, hash_of_histogram};
 pub(crate) use self::panics::{CallError, catch_panic};
 pub use self::stored::{
     CopyMethod, Database, DatabaseError, DatabaseReader, DatabaseResult, DatabaseUsage, Deadline,
@@ -112,7 +112,7 @@ impl Default for QueryContext {
 }
 
 /// Longest command, in bytes, that [`StateMachine::grows`] assumes by default not to grow the state.
-const SHORT_COMMAND: usize = 1024;
+pub(super) const SHORT_COMMAND: usize = 1024;
 
 /// A deterministic, replicated state machine whose commands, queries and snapshots are bytes.
 ///
@@ -295,7 +295,7 @@ pub trait StateMachine {
     /// Returns whether a command can make the state larger.
     ///
     /// While its disk is full, a node rejects such commands but still accepts the others, so that clients can delete
-    /// data. By default, commands longer than 1 KiB count as growing.
+    /// data. By default, commands longer than 1 KiB count as growing, so implement this if shorter ones add data.
     #[must_use]
     fn grows(&self, command: &[u8]) -> bool {
         command.len() > SHORT_COMMAND

@@ -1,6 +1,8 @@
 //! The adapter from [`Replicated`] to [`StateMachine`].
 
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,7 +12,8 @@ use super::{Replicated, SnapshotFormat, depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::kv::command_of_own;
 use crate::application::state_machine::{
-    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Verified,
+    ApplyError, Context, Decoded, Decoder, Encoding, Frozen, QueryContext, RestoreError, Rules,
+    SHORT_COMMAND, StateMachine, Verified,
 };
 use crate::base::codec;
 use crate::base::id::LogIndex;
@@ -36,6 +39,8 @@ pub struct Typed<T> {
     version: u16,
     /// Whether the state comes from a snapshot in bincode, of a version for which this binary has chosen CBOR.
     is_converted: bool,
+    /// Whether the last check of this version found a [`SnapshotFormat`]. The next one then needs no clone of the state.
+    has_builtin_format: Arc<AtomicBool>,
 }
 
 impl<T: Replicated + Default> Default for Typed<T> {
@@ -48,7 +53,7 @@ impl<T: Replicated> Typed<T> {
     /// Wraps the initial state, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: T) -> Typed<T> {
-        Typed { state, version: 1, is_converted: false }
+        Typed { state, version: 1, is_converted: false, has_builtin_format: Arc::default() }
     }
 
     /// Returns a reference to the wrapped state.
@@ -83,7 +88,7 @@ impl<T: Replicated> Typed<T> {
 
     fn load(version: u16, snapshot: &[u8]) -> Result<Typed<T>, RestoreError> {
         let is_converted = T::snapshot_format(version) == SnapshotFormat::Cbor && !is_cbor(snapshot);
-        Ok(Typed { state: T::load(version, snapshot)?, version, is_converted })
+        Ok(Typed { version, is_converted, ..Typed::new(T::load(version, snapshot)?) })
     }
 
     /// Takes over a state that was loaded, and leaves the previous one in its place.
@@ -126,12 +131,13 @@ impl<T: Replicated> Typed<T> {
         encoding::decode_query(query, T::max_depth(version))
     }
 
+    fn decode_command(version: u16, command: &[u8]) -> Option<T::Command> {
+        encoding::decode_exactly(encoding::split_command(command)?.1, T::max_depth(version)).ok()
+    }
+
     fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
-        let decode = || {
-            encoding::decode_exactly(encoding::split_command(command)?.1, T::max_depth(permissions.version))
-                .ok()
-        };
-        T::authorize_command(permissions, &decode().ok_or_else(undecodable)?)
+        let command = Self::decode_command(permissions.version, command).ok_or_else(undecodable)?;
+        T::authorize_command(permissions, &command)
     }
 
     fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
@@ -160,6 +166,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
+        self.has_builtin_format = Arc::default();
         self.state.raised(context);
     }
 
@@ -179,6 +186,13 @@ impl<T: Replicated> StateMachine for Typed<T> {
         match command.strip_prefix(&[TYPED]) {
             Some(command) => self.execute(context, command),
             None => Ok(self.state.apply_untyped(context, command)),
+        }
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        match Self::decode_command(self.version, command) {
+            Some(command) => self.state.grows(&command),
+            None => command.len() > SHORT_COMMAND,
         }
     }
 
@@ -242,8 +256,13 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn verifier(&self) -> Option<Decoder> {
         let is_converted = self.is_converted;
+        let has_builtin_format = Arc::clone(&self.has_builtin_format);
+        let original = (!has_builtin_format.load(Ordering::Relaxed)).then(|| self.state.clone());
         Some(Decoder::new(move |version, snapshot| {
-            Ok(Verified { encoding: round_trip::check::<T>(version, snapshot)?, is_converted })
+            let verified = round_trip::check(version, snapshot, original);
+            let is_builtin = verified.as_ref().is_ok_and(|verified| verified.encoding != Encoding::Custom);
+            has_builtin_format.store(is_builtin, Ordering::Relaxed);
+            Ok(Verified { is_converted, ..verified? })
         }))
     }
 

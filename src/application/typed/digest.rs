@@ -20,6 +20,11 @@ pub(super) fn of_fields(value: &impl Serialize) -> Fields {
     ciborium::from_reader(&described[..]).or_else(as_one_field).unwrap_or_default()
 }
 
+/// Hashes all fields of a value together.
+pub(super) fn of_value(value: &impl Serialize) -> u64 {
+    of_fields(value).values().fold(0, |hash, field| xxh3_64_with_seed(&field.0.to_le_bytes(), hash))
+}
+
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Digest(u64);
 

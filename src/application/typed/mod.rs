@@ -19,7 +19,10 @@ pub use self::adapter::Typed;
 pub use self::database_api::{DatabaseApi, OnDatabase};
 pub use self::format::SnapshotFormat;
 use crate::application::access::{Denial, Permissions};
-use crate::application::state_machine::{ApplyError, Context, QueryContext, RestoreError, Rules};
+use crate::application::state_machine::{
+    ApplyError, Context, QueryContext, RestoreError, Rules, SHORT_COMMAND,
+};
+use crate::base::codec;
 use crate::base::id::LogIndex;
 
 /// Application state that Raft replicates, with typed commands and queries.
@@ -118,6 +121,15 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Returns [`ApplyError`] to halt this node, for a cause that other nodes may not have.
     fn try_apply(&mut self, context: &Context, command: Self::Command) -> Result<Self::Answer, ApplyError> {
         Ok(self.apply(context, command))
+    }
+
+    /// Returns whether a command can make the state larger.
+    ///
+    /// While its disk is full, a node rejects such commands but still accepts the others, so that clients can delete
+    /// data. By default, commands whose encoding is longer than 1 KiB count as growing.
+    #[must_use]
+    fn grows(&self, command: &Self::Command) -> bool {
+        codec::is_longer_than(command, SHORT_COMMAND).unwrap_or(true)
     }
 
     /// Checks that a [restricted client](crate::guide::access#your-own-state-machine) may send a command.

@@ -1,23 +1,30 @@
 //! Checks that a snapshot of a typed state decodes to the value that was encoded.
 //!
-//! A state need not implement `PartialEq`, and has fields that are not replicated. So the decoded state is encoded again,
-//! and the two encodings are compared. Those of a `HashMap` differ in their order, and so do those of a `load` that confuses
-//! two fields. Only the latter changes the value again in a second round trip.
+//! A state need not implement `PartialEq`, and has fields that are not replicated. Any of these findings passes the check:
+//!
+//! - The decoded state has the same encoding.
+//! - It has the same serialized fields as the original. Its encoding may differ in any way, as a checksum over a `HashMap` does.
+//! - Its encoding has the same bytes in another order, and loads to the same fields. A `HashMap` reorders the bytes, and so
+//!   does a `load` that confuses two fields. Only the latter changes the value again in a second round trip.
 
 use super::Replicated;
 use super::digest::{self, Fields};
 use super::format::is_cbor_of;
-use crate::application::state_machine::{Encoding, RestoreError};
+use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 
-/// Number of further loads that must agree before a reordering counts as a change of the value.
+/// Number of further loads that must agree before a difference counts as a change of the value.
 const CONTROL_LOADS: usize = 32;
 
-/// Returns the encoding of a snapshot that survives a round trip.
-pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Encoding, RestoreError> {
+/// Describes a snapshot that survives a round trip. `original` is the state that it was made from.
+pub(super) fn check<T: Replicated>(
+    version: u16,
+    snapshot: &[u8],
+    original: Option<T>,
+) -> Result<Verified, RestoreError> {
     let decoded = T::load(version, snapshot)?;
     if codec::is_encoding_of(&decoded, snapshot) {
-        return Ok(Encoding::Standard);
+        return Ok(Verified::default());
     }
     let again = decoded.save(version);
     let encoding = if is_cbor_of(&decoded, &again) {
@@ -27,47 +34,49 @@ pub(super) fn check<T: Replicated>(version: u16, snapshot: &[u8]) -> Result<Enco
     } else {
         Encoding::Custom
     };
+    let content = (encoding == Encoding::Custom).then(|| digest::of_value(&decoded));
     drop(decoded);
-    if again == snapshot || (is_reordering(&again, snapshot) && load_alike::<T>(version, [snapshot, &again])?)
+    let verified = Verified { encoding, content, ..Verified::default() };
+    if again == snapshot {
+        return Ok(verified);
+    }
+    if hash_of_histogram(&again) == hash_of_histogram(snapshot) {
+        let loaded = digest::of_fields(&T::load(version, snapshot)?);
+        if loads_to::<T>(version, &again, &loaded)? {
+            return Ok(verified);
+        }
+    }
+    if encoding == Encoding::Custom
+        && let Some(original) = original.map(|state| digest::of_fields(&state))
+        && loads_to::<T>(version, snapshot, &original)?
     {
-        return Ok(encoding);
+        return Ok(verified);
     }
     let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
     Err(RestoreError(format!(
         "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
-         look for an `untagged` enum whose earlier variant matches a later one, or a field that `load` skips or misreads",
+         look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \
+         `untagged` enum whose earlier variant matches a later one, or a field that `load` skips or misreads",
         again.len(),
         snapshot.len()
     )))
 }
 
-/// Returns whether two snapshots load to the same fields, apart from the order within collections.
+/// Returns whether a snapshot loads to the `expected` fields, apart from the order within collections.
 ///
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
 /// from a clock.
-fn load_alike<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
-    let load = |snapshot| T::load(version, snapshot).map(|state| digest::of_fields(&state));
-    let loaded = [load(snapshots[0])?, load(snapshots[1])?];
-    let fields = loaded.iter().flat_map(Fields::keys);
-    let mut different: Vec<_> = fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
-    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_LOADS) {
+fn loads_to<T: Replicated>(version: u16, snapshot: &[u8], expected: &Fields) -> Result<bool, RestoreError> {
+    let load = || T::load(version, snapshot).map(|state| digest::of_fields(&state));
+    let loaded = load()?;
+    let fields = loaded.keys().chain(expected.keys());
+    let mut different: Vec<_> = fields.filter(|field| loaded.get(field) != expected.get(field)).collect();
+    for _ in 0..CONTROL_LOADS {
         if different.is_empty() {
             break;
         }
-        let control = load(snapshot)?;
-        different.retain(|field| control.get(field) == earlier.get(field));
+        let control = load()?;
+        different.retain(|field| control.get(field) == loaded.get(field));
     }
     Ok(different.is_empty())
-}
-
-/// Returns whether two encodings have the same bytes in any order, as those of two equal `HashMap`s do.
-fn is_reordering(first: &[u8], second: &[u8]) -> bool {
-    let histogram = |bytes: &[u8]| {
-        let mut counts = [0_usize; 256];
-        for byte in bytes {
-            counts[usize::from(*byte)] += 1;
-        }
-        counts
-    };
-    histogram(first) == histogram(second)
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::encoding::{CommandResult, TYPED, decode_done};
 use super::*;
 use crate::application::kv::own_command;
+use crate::application::state_machine::Verified;
 use crate::application::state_machine::{Encoding, StateMachine};
 
 /// A counter whose second version can be reset.
@@ -221,10 +222,74 @@ impl<const IS_CONFUSED: bool> Replicated for Books<IS_CONFUSED> {
 #[test]
 fn round_trip_tells_confused_fields_from_the_order_of_a_hash_map() {
     let rates = (0..50).map(|key| (key, ((key > 9).then_some(-1), key.to_string()))).collect();
-    let snapshot = Books::<false> { balance: 100, debt: 0, rates, instance: 0 }.save(1);
-    assert_eq!(round_trip::check::<Books<false>>(1, &snapshot), Ok(Encoding::Custom));
-    assert!(round_trip::check::<Books<true>>(1, &snapshot).unwrap_err().0.contains("a different value"));
-    assert_eq!(round_trip::check::<Depth<true>>(1, &Depth::<true>::default().save(1)), Ok(Encoding::Cbor));
+    let books = Books::<false> { balance: 100, debt: 0, rates, instance: 0 };
+    let confused = Books::<true> { balance: 100, debt: 0, rates: books.rates.clone(), instance: 0 };
+    assert_eq!(verify(books).unwrap().encoding, Encoding::Custom);
+    assert!(verify(confused).unwrap_err().0.contains("a different value"));
+    assert_eq!(verify(Depth::<true>::default()).unwrap().encoding, Encoding::Cbor);
+}
+
+/// Checks a snapshot as a node does. The second check knows the format, and must agree with the first.
+fn verify(state: impl Replicated) -> Result<Verified, RestoreError> {
+    let machine = Typed::new(state);
+    let [first, second] = [(); 2].map(|()| machine.verifier().unwrap().decode(1, &machine.snapshot()));
+    assert_eq!(first.is_ok(), second.is_ok());
+    Ok(Verified::of(&second?))
+}
+
+/// A state in JSON behind a checksum, whose `load` may round the total.
+#[derive(Clone, Deserialize, Serialize)]
+struct Sales {
+    rates: Rates,
+    total: serde_json::Number,
+    is_rounded: bool,
+}
+
+impl Replicated for Sales {
+    type Command = bool;
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, _adds: bool) {}
+
+    fn grows(&self, adds: &bool) -> bool {
+        *adds
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn save(&self, _version: u16) -> Vec<u8> {
+        let json = serde_json::to_vec(self).unwrap();
+        [&xxhash_rust::xxh3::xxh3_64(&json).to_le_bytes()[..], &json].concat()
+    }
+
+    fn load(_version: u16, snapshot: &[u8]) -> Result<Sales, RestoreError> {
+        let sales: Sales = serde_json::from_slice(&snapshot[8..]).unwrap();
+        Ok(if sales.is_rounded { Sales { total: 100.into(), ..sales } } else { sales })
+    }
+}
+
+fn sales() -> Sales {
+    let rates = (0..50).map(|key| (key, (None, key.to_string()))).collect();
+    Sales { rates, total: "99.94999999999999".parse().unwrap(), is_rounded: false }
+}
+
+#[test]
+fn round_trip_accepts_any_format_in_which_the_value_survives() {
+    assert_eq!(sales().total.to_string(), "99.94999999999999", "serde_json parses floats exactly");
+    let content = verify(sales()).unwrap().content;
+    assert_eq!(verify(sales()).unwrap().content, content);
+    assert_ne!(verify(Sales { total: 1.into(), ..sales() }).unwrap().content, content);
+    assert!(verify(Sales { is_rounded: true, ..sales() }).unwrap_err().0.contains("floats"));
+}
+
+#[test]
+fn typed_state_says_which_commands_grow() {
+    for adds in [false, true] {
+        assert_eq!(Typed::new(sales()).grows(&Typed::<Sales>::command(&adds)), adds);
+    }
+    assert!(!Typed::new(Columns::default()).grows(&Typed::<Columns>::command(&())));
 }
 
 /// A state whose `load` puts the values of a `HashMap` under the wrong keys, and so differently in each round trip.
@@ -256,7 +321,7 @@ impl Replicated for Columns {
 #[test]
 fn round_trip_reports_values_under_the_wrong_keys_of_a_hash_map() {
     let state = Columns { rates: (0..50).map(|key| (key, (None, key.to_string()))).collect() };
-    assert!(round_trip::check::<Columns>(1, &state.save(1)).unwrap_err().0.contains("a different value"));
+    assert!(verify(state).unwrap_err().0.contains("a different value"));
 }
 
 #[test]

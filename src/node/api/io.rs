@@ -252,7 +252,7 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// This node's state machine has diverged from the leader's, so reads depend on which node serves them.
+    /// This node's state machine has [diverged](crate::guide::state_machine_reference#when-replicas-diverge) from another node's.
     Diverged(Difference),
     /// This leader has found two members with conflicting addresses. Correct the configuration of one of them.
     AddressConflict(AddressConflict),

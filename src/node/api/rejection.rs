@@ -38,7 +38,8 @@ pub enum Rejection {
     /// This node has halted and needs an operator. Send the request to another node.
     #[error("this node has halted; send the request to another node")]
     Halted,
-    /// The node could not confirm in time that its state is current, because it cannot reach a quorum. Retry.
+    /// The node could not confirm in time that its state is current, because it cannot reach a quorum, or a quorum
+    /// contradicts its state machine. Retry on another node.
     #[error("the read was not confirmed by a quorum in time; retry the read")]
     Unconfirmed,
     /// The caller's certificate does not allow this request. Use an operator's certificate.

@@ -118,6 +118,11 @@ pub enum NotReady {
     /// The node has begun a graceful shutdown.
     #[error("the node is shutting down")]
     ShuttingDown,
+    /// The node's state machine has [diverged](crate::guide::state_machine_reference#when-replicas-diverge).
+    #[error(
+        "the node's state machine has diverged from the others; stop the rollout, and restart the node with its previous binary or replace it"
+    )]
+    Diverged,
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.

@@ -22,4 +22,7 @@ pub enum Unfitness {
     /// It is about to stop.
     #[error("it is shutting down")]
     ShuttingDown,
+    /// A quorum agrees on other results than those of its state machine.
+    #[error("its state machine has diverged")]
+    Diverged,
 }

@@ -16,7 +16,7 @@ use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
-use crate::node::protocol::message::Greeting;
+use crate::node::protocol::message::{Greeting, HashPoll};
 use crate::partition::replicas::traffic::Restart;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
@@ -35,6 +35,8 @@ const STAMP: u32 = 67;
 const DAMAGED: u32 = 68;
 const RESTART: u32 = 69;
 const EQUAL_AGES: u32 = 70;
+const COMMAND_LIMIT: u32 = 71;
+const HASH_POLL: u32 = 72;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -62,6 +64,8 @@ pub(super) enum Extension {
         listing: Listing,
     },
     EqualAges,
+    CommandLimit(u64),
+    HashPoll(HashPoll),
 }
 
 impl Extension {
@@ -77,6 +81,8 @@ impl Extension {
             Extension::Damaged(partitions) => control(DAMAGED, partitions),
             Extension::Restart(restart) => control(RESTART, restart),
             Extension::EqualAges => control(EQUAL_AGES, &()),
+            Extension::CommandLimit(limit) => control(COMMAND_LIMIT, limit),
+            Extension::HashPoll(poll) => control(HASH_POLL, poll),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -99,6 +105,8 @@ impl Extension {
                 RESTART => Extension::Restart(take(&mut entry)?),
                 DAMAGED => Extension::Damaged(take(&mut entry)?),
                 EQUAL_AGES => Extension::EqualAges,
+                COMMAND_LIMIT => Extension::CommandLimit(take(&mut entry)?),
+                HASH_POLL => Extension::HashPoll(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

@@ -36,6 +36,11 @@ impl Context {
         self.fitness_of(node).obstacle == Some(Unfitness::LacksState)
     }
 
+    /// Returns whether a member reports that a quorum contradicts its state machine.
+    pub(in crate::node) fn has_diverged(&self, node: NodeId) -> bool {
+        self.fitness_of(node).obstacle == Some(Unfitness::Diverged)
+    }
+
     /// Returns whether the database of this leader has no room, or the voters that have some are no quorum.
     pub(in crate::node) fn databases_are_full(&self) -> bool {
         let Some(members) = self.membership().filter(|_| self.is_on_disk) else { return false };
@@ -47,6 +52,22 @@ impl Context {
         self.database.resources.is_full
             || (members.voters().iter().any(is_full)
                 && !members.is_quorum(&members.members().filter(has_room).collect()))
+    }
+
+    /// Returns the length of the longest command for which the full databases of all voters have room.
+    pub(in crate::node) fn command_limit(&self) -> Option<u64> {
+        let counts = |node: NodeId| {
+            self.fitness_of(node).obstacle == Some(Unfitness::DiskFull)
+                && self.membership().is_some_and(|members| members.is_voter(node))
+        };
+        let reported = self.reports.command_limits.iter().filter(|(node, _)| counts(**node));
+        reported.map(|(_, limit)| *limit).chain(self.database.resources.command_limit).min()
+    }
+
+    pub(in crate::node) fn note_command_limit(&mut self, node: NodeId, limit: u64) {
+        if self.reports.latest.contains_key(&node) {
+            self.reports.command_limits.insert(node, limit);
+        }
     }
 
     /// Notes that a member has asked for a piece of the state.

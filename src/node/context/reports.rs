@@ -17,6 +17,8 @@ pub(in crate::node) struct Reports {
     pub(super) behind: BTreeMap<NodeId, Instant>,
     /// Time until which such a member counts as lacking its state, because it has asked for a piece.
     pub(super) fetching: BTreeMap<NodeId, Instant>,
+    /// Length of the longest command that each member accepts. It counts while the member reports a full disk.
+    pub(super) command_limits: BTreeMap<NodeId, u64>,
     /// Commit index at the last review of the leadership. A follower that has it is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }
@@ -24,6 +26,7 @@ pub(in crate::node) struct Reports {
 impl Reports {
     pub(in crate::node) fn forget_expired(&mut self, now: Instant) {
         self.latest.retain(|_, (_, until)| now < *until);
+        self.command_limits.retain(|node, _| self.latest.contains_key(node));
         self.behind.retain(|_, until| now < *until);
         self.fetching.retain(|_, until| now < *until);
     }

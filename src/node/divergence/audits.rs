@@ -11,7 +11,6 @@
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::state_hash;
 use crate::application::state_machine::RestoreError;
@@ -119,7 +118,7 @@ impl Audits {
             let state = read_back::encode(|| frozen.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::of(xxh3_64(&state) ^ rows.hash, verified, level),
+                hash: state_hash::of(&state, rows.hash, verified, level),
                 length: state.len(),
                 row_bytes: rows.bytes,
             })

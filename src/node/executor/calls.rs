@@ -3,7 +3,6 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::{
@@ -124,7 +123,7 @@ pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: Has
         }
         // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
         let verified = read_back::verify(verifier(machine), version, &state)?;
-        Ok(state_hash::of(xxh3_64(&state), verified, feature_level))
+        Ok(state_hash::of(&state, 0, verified, feature_level))
     });
     HashOutcome { length, hash }
 }

@@ -36,6 +36,9 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
+        if self.state.verdict.is_outvoted() || self.state.verdict.is_suspect(&self.cx) {
+            return Err(NotReady::Diverged);
+        }
         let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
         let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
         let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);

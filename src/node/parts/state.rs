@@ -10,6 +10,7 @@ use crate::node::backup::exports::Exports;
 use crate::node::context::Context;
 use crate::node::divergence::audits::Audits;
 use crate::node::divergence::comparison::Comparison;
+use crate::node::divergence::verdict::Verdict;
 use crate::node::executor::Executor;
 use crate::node::health::diagnosis::Diagnosis;
 use crate::node::health::readiness::Readiness;
@@ -62,6 +63,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) binary_versions: BinaryVersions,
     pub(in crate::node) comparison: Comparison,
     pub(in crate::node) audits: Audits,
+    pub(in crate::node) verdict: Verdict,
     pub(in crate::node) executor: Executor,
     pub(in crate::node) snapshots: Snapshots,
     pub(in crate::node) state_transfer: StateTransfer,
@@ -80,7 +82,7 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages tracker gossiping
-            heartbeat control watchers lease_timer registrations binary_versions comparison audits executor snapshots state_transfer exports
+            heartbeat control watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
             replica_host repair metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
@@ -101,6 +103,7 @@ impl State {
         State {
             time_keeper: TimeKeeper::start(now),
             lease_timer: LeaseTimer::start(&rules),
+            verdict: Verdict::start(&rules),
             binary_versions: BinaryVersions::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fitness::Fitness;
 use super::request::Submitted;
-use crate::application::state_machine::Rules;
+use crate::application::state_machine::{Hashes, Rules};
 use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, PeerName, Term, Token};
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::{Lineage, Origin};
@@ -82,6 +82,9 @@ pub(crate) enum PeerMessage {
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
+    /// Follows the fitness of a node whose database is full: the length of the longest command that it has room for.
+    CommandLimit(u64),
+    HashPoll(HashPoll),
     /// Tells a follower that this node leads an older cluster of the same name.
     OlderCluster {
         node: NodeId,
@@ -145,6 +148,15 @@ pub(crate) enum StateMessage {
     Piece(u64, Bytes),
     /// The sender needs a snapshot at or after this index.
     WantsSnapshot(LogIndex),
+}
+
+/// The recent hashes of the sender's state machine, by which the members find out which of them has diverged.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct HashPoll {
+    /// The oldest and the latest version that its binary supports.
+    pub(crate) versions: (u16, u16),
+    pub(crate) hashes: Vec<(LogIndex, Hashes)>,
+    pub(crate) is_reply: bool,
 }
 
 /// A readiness probe.

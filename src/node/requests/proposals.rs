@@ -11,6 +11,7 @@ use super::throttle::Throttle;
 use super::turns::Turns;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, Proposal};
 use crate::node::compat;
@@ -84,8 +85,14 @@ impl Proposals {
         let is_full = cx.databases_are_full();
         let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
         self.reject_held(cx, &rejection, is_leaving || has_filled);
+        let limit = if is_full { cx.command_limit() } else { None };
         while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers) {
-            self.queued.push(cx.now, id, submitted);
+            if limit.is_some_and(|limit| to_u64(submitted.proposal.length()) > limit) {
+                let reply = cx.reject(Rejection::DiskFull);
+                self.answer(cx, id, reply);
+            } else {
+                self.queued.push(cx.now, id, submitted);
+            }
         }
     }
 

@@ -5,12 +5,13 @@ use bytes::Bytes;
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::{Hashes, StateMachine};
 use crate::base::effort;
-use crate::base::id::LogIndex;
+use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
 use crate::node::executor::{TaskKind, calls};
 use crate::node::protocol::job::StateDigest;
+use crate::node::protocol::message::HashPoll;
 use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
@@ -188,11 +189,14 @@ impl<S: StateMachine> Node<S> {
                     && state.control.driver_runs_jobs
                     && state.state_transfer.is_current(cx)
                 {
+                    state.verdict.begin_audit(cx);
                     self.schedule_next(TaskKind::Audit);
                 }
             }
             ControlEntry::Compare { node, versions, mark, hashes } => {
                 state.comparison.compare_hashes(cx, &state.binary_versions, node, versions, mark, hashes);
+                let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
+                state.verdict.note_claim(cx, node, mark, hashes, has_caught_up);
                 if let Some(hash) = hashes.state {
                     state.audits.note_claim(mark, (node, versions, hash));
                 }
@@ -221,6 +225,8 @@ impl<S: StateMachine> Node<S> {
             Ok(None) => {}
         }
         state.comparison.note_hashes(cx, &state.binary_versions, mark, hashes);
+        state.verdict.begin_mark(cx);
+        state.verdict.note_hashes(cx, cx.config.id, mark, hashes);
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
@@ -230,11 +236,22 @@ impl<S: StateMachine> Node<S> {
         match found {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
+                state.verdict.note_hashes(cx, cx.config.id, at, hashes);
                 crate::node::divergence::comparison::publish(cx, &state.binary_versions, at, hashes);
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
             Some(_) | None => {}
+        }
+    }
+
+    /// Message -> verdict -> comparison. A leader learns of its own divergence only here, so this raises its alarm.
+    pub(super) fn handle_hash_poll(&mut self, from: NodeId, poll: HashPoll) {
+        let Node { cx, state, .. } = self;
+        let versions = poll.versions;
+        state.verdict.handle_poll(cx, from, poll);
+        if let Some(at) = state.verdict.outvoted_by(cx, from) {
+            state.comparison.report(cx, &state.binary_versions, from, versions, None, at);
         }
     }
 

@@ -39,6 +39,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn obstacle(&self) -> Option<Unfitness> {
         (self.cx.lacks_state.then_some(Unfitness::LacksState))
             .or(self.state.leaving.since.map(|_| Unfitness::ShuttingDown))
+            .or(self.state.verdict.is_outvoted().then_some(Unfitness::Diverged))
             .or(self.accepts_only_deletions().then_some(Unfitness::DiskFull))
     }
 

@@ -348,6 +348,8 @@ impl<S: StateMachine> Node<S> {
                 cx.note_lag(from);
             }
             PeerMessage::Fitness(fitness) => cx.note_fitness(from, fitness),
+            PeerMessage::CommandLimit(limit) => cx.note_command_limit(from, limit),
+            PeerMessage::HashPoll(poll) => self.handle_hash_poll(from, poll),
             PeerMessage::OlderCluster { node, is_final } => {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
             }

@@ -9,6 +9,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal};
+use crate::node::backup::data::ExportRequest;
 use crate::node::compat;
 use crate::node::executor::ReadOnlyCall;
 use crate::node::membership::changes::enrolling::answer_enrollment;
@@ -115,6 +116,9 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
+            NodeRequest::Export(_, ExportRequest::Begin { .. }) if self.state.verdict.is_outvoted() => {
+                self.cx.reject(Rejection::Unconfirmed)
+            }
             NodeRequest::Export(key, request) => {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);
             }

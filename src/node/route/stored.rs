@@ -87,6 +87,7 @@ impl<S: StateMachine> Node<S> {
 
     pub(super) fn handle_maintained(&mut self, round: Option<&Round>) {
         let before = self.obstacle();
+        let limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
             if let Some(reader) = resources.dropped {
@@ -100,7 +101,7 @@ impl<S: StateMachine> Node<S> {
             self.cx.timer = self.cx.timer.into_iter().chain(found.deadline.map(ClusterTime::reaching)).min();
             self.state.audits.note_rows(&self.cx, found.size);
         }
-        if self.obstacle() != before {
+        if self.obstacle() != before || self.cx.database.resources.command_limit != limit_before {
             self.state.leadership.review_soon(&self.cx);
         }
         if found.wants_snapshot && self.state.snapshots.task.is_none() {

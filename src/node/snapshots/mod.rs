@@ -197,7 +197,10 @@ impl Snapshots {
         let applied = raft.indexes().applied;
         let entries = applied.value().saturating_sub(snapshot.at.index.value());
         let length = to_u64(snapshot.state.len());
-        let bytes = limits.snapshot_bytes.max(length.saturating_mul(2));
+        // Beside a full database, frequent snapshots let the log and the journal reuse their space.
+        let database = cx.database.resources;
+        let room = if database.is_full { database.reserve / 16 } else { u64::MAX };
+        let bytes = limits.snapshot_bytes.min(room).max(length.saturating_mul(2));
         let is_first = cx.stats.snapshots_built == 0;
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
         let is_long = entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);

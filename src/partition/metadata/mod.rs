@@ -88,7 +88,7 @@ pub const PARTITIONS_ACCEPTED: usize = 300_000;
 /// Feature level of empty metadata, before any command has raised it.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// Highest feature level that this version of the library supports.
-pub const FEATURE_LEVEL: u16 = 6;
+pub const FEATURE_LEVEL: u16 = 7;
 
 /// A change made by a command, for components that watch the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

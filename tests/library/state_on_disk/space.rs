@@ -20,6 +20,29 @@ fn growth_is_rejected_while_the_voters_with_room_are_no_quorum() {
     nodes.put(2, LARGE);
 }
 
+/// The store of these tests has the default of `grows`, by which none of these commands grows.
+#[test]
+fn small_inserts_stop_before_deletions_and_those_before_the_space_is_gone() {
+    for is_leader_full in [true, false] {
+        let mut nodes = Nodes::with_directories(0);
+        let full = if is_leader_full { vec![1, 2, 3] } else { nodes.followers().to_vec() };
+        for (free, expected) in [
+            (RESERVE * 3 / 4, [true, true, true]),
+            (RESERVE * 2 / 5, [false, true, true]),
+            (RESERVE / 5, [false, false, true]),
+            (RESERVE / 9, [false, false, false]),
+            (RESERVE * 2, [true, true, true]),
+        ] {
+            for node in &full {
+                nodes.set_free(*node, free);
+            }
+            let accepted =
+                [900, 30, 0].map(|bytes| nodes.try_put(1, bytes) != Reply::Rejected(Rejection::DiskFull));
+            assert_eq!(accepted, expected, "{free} bytes free");
+        }
+    }
+}
+
 #[test]
 fn journal_and_then_the_ballast_are_given_up() {
     let mut nodes = Nodes::with_directories(u64::MAX);
@@ -84,7 +107,7 @@ fn reserve_is_released_before_a_start_if_it_exceeds_the_free_space() {
     let free = SystemFolder::claim(directory.path()).unwrap().free_bytes().unwrap();
     for (length, stays) in [(1, true), (free + (100 << 30), false)] {
         std::fs::File::create(&path).unwrap().set_len(length).unwrap();
-        Stored::release_reserve(directory.path()).unwrap();
+        Stored::prepare_directory(directory.path()).unwrap();
         assert_eq!(path.exists(), stays);
     }
 }

@@ -72,6 +72,8 @@ pub struct DatabaseUsage {
 pub(crate) struct Resources {
     pub(crate) usage: DatabaseUsage,
     pub(crate) is_full: bool,
+    /// Length of the longest command that a full disk accepts.
+    pub(crate) command_limit: Option<u64>,
     /// The [cost](super::disk_cost) of the commands that may follow before the next round, if there is a limit.
     pub(crate) window: Option<u64>,
     pub(crate) reserve: u64,
@@ -336,6 +338,7 @@ impl Engine {
             dropped_readers: self.readers.dropped,
         };
         resources.is_full = self.space.review();
+        resources.command_limit = self.space.command_limit();
         resources.window = self.space.window();
         resources.reserve = self.space.reserve;
         resources.dropped = self.readers.unreported.take();

@@ -12,6 +12,10 @@
 //!
 //! The ballast is for what no leader can prevent, such as another user of the disk. It lets a restart apply the commands that
 //! precede the first deletion.
+//!
+//! `grows` can be wrong, and its default only guesses from the length. So a full disk also [limits the length](command_limit)
+//! of the commands that are said not to grow. The limit shrinks with the space. Inserts therefore stop before the shorter
+//! deletions do, and all commands stop while a start still has room.
 
 use std::io;
 
@@ -32,6 +36,19 @@ const HELD_BACK_MAX: u64 = 16;
 /// write-ahead log, and a share of the reserve, because even a short one can write many pages.
 pub(crate) fn disk_cost(length: usize, reserve: u64) -> u64 {
     4 * to_u64(length) + reserve / 64
+}
+
+/// Returns the length of the longest command that a full disk with this much room accepts.
+///
+/// It halves with each twentieth of the reserve: from 1 MiB to 1 KiB at half of it, and 32 bytes at a quarter. Below an
+/// eighth, it is zero.
+fn command_limit(room: u64, reserve: u64) -> u64 {
+    if room < reserve / 8 {
+        return 0;
+    }
+    // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
+    let steps = room.min(reserve).saturating_mul(20 * 8) / reserve.max(1);
+    ((8 + steps % 8) << (steps / 8)) / 8
 }
 
 /// The directory of a database, and its free space when that was last measured.
@@ -122,6 +139,11 @@ impl Space {
         self.is_full =
             self.free.is_some() && self.headroom() <= if self.is_full { self.reserve / 8 } else { 0 };
         self.is_full
+    }
+
+    /// Returns the length of the longest command that the disk accepts, if it is full.
+    pub(super) fn command_limit(&self) -> Option<u64> {
+        self.is_full.then(|| command_limit(self.room().unwrap_or_default(), self.reserve))
     }
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.

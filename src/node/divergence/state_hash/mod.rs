@@ -9,18 +9,35 @@
 //!
 //! Below that level, all 64 bits are the hash. A node that has restored a snapshot in another encoding than its own then
 //! takes no part in the comparison of states.
+//!
+//! Equal states also have different bytes if they contain a `HashMap`. That deserves an alarm, but must not take a node out
+//! of service. From level 7 on, a part of the hash therefore ignores all order:
+//!
+//! ```text
+//!   | encoding: 2 bits | hash of the content: 30 bits | hash of the encoded state: 32 bits |
+//! ```
 
-use crate::application::state_machine::{Encoding, Verified};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::application::state_machine::{Encoding, Verified, hash_of_histogram};
 
 /// Lowest feature level at which a hash names its encoding.
 const ENCODING_NAMED: u16 = 6;
 /// Number of bits that depend on the state at that level.
 const STATE_BITS: u32 = 62;
+/// Lowest feature level at which a hash has a part that ignores order, and the bits of that part.
+const CONTENT_HASHED: u16 = 7;
+const CONTENT: u64 = (1 << STATE_BITS) - (1 << 32);
 
-/// Returns the value to compare for a state with this hash, if there is one.
-pub(in crate::node) fn of(hash: u64, verified: Verified, feature_level: u16) -> Option<u64> {
+/// Returns the value to compare for an encoded state and the hash of its rows on disk, if there is one.
+pub(in crate::node) fn of(state: &[u8], rows: u64, verified: Verified, feature_level: u16) -> Option<u64> {
+    let mut hash = xxh3_64(state) ^ rows;
     if feature_level < ENCODING_NAMED {
         return (!verified.is_converted).then_some(hash);
+    }
+    if feature_level >= CONTENT_HASHED {
+        let content = verified.content.unwrap_or_else(|| hash_of_histogram(state)) ^ rows;
+        hash = (hash & !CONTENT) | (content & CONTENT);
     }
     let encoding: u64 = match verified.encoding {
         Encoding::Standard => 0,
@@ -30,9 +47,20 @@ pub(in crate::node) fn of(hash: u64, verified: Verified, feature_level: u16) -> 
     Some((encoding << STATE_BITS) | (hash & ((1 << STATE_BITS) - 1)))
 }
 
-/// Returns whether two such values prove that the states differ.
+/// Returns whether two such values prove that the encoded states differ.
 pub(in crate::node) fn differ(ours: u64, theirs: u64, feature_level: u16) -> bool {
-    ours != theirs && (feature_level < ENCODING_NAMED || ours >> STATE_BITS == theirs >> STATE_BITS)
+    // The content of a custom encoding includes the fields that `save` omits.
+    (ours ^ theirs) & !CONTENT != 0
+        && (feature_level < ENCODING_NAMED || ours >> STATE_BITS == theirs >> STATE_BITS)
+}
+
+/// Returns whether two values of this feature level show the same state apart from order, or `None` if they cannot tell.
+pub(super) fn same_content(ours: u64, theirs: u64, feature_level: u16) -> Option<bool> {
+    if (ours ^ theirs) & !CONTENT == 0 {
+        return Some(true);
+    }
+    (feature_level >= CONTENT_HASHED && differ(ours, theirs, feature_level))
+        .then_some((ours ^ theirs) & CONTENT == 0)
 }
 
 #[cfg(test)]

@@ -131,7 +131,7 @@ impl Readiness {
         !cx.leads() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
     }
 
-    fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
+    pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
         if self.caught_up.is_some_and(|probed| cx.now < probed + interval(cx) * VALID_INTERVALS) {
             return Ok(());
         }

@@ -336,6 +336,7 @@ impl MemberTracker {
     pub(in crate::node) fn successor(&self, cx: &Context, wanted: Option<NodeId>) -> Option<NodeId> {
         let voters = cx.membership()?;
         match wanted {
+            Some(node) if cx.has_diverged(node) => None,
             Some(node) => {
                 (voters.voters().contains(&node) && self.working_members(cx).contains(&node)).then_some(node)
             }
@@ -364,6 +365,7 @@ impl MemberTracker {
                 && raft.membership().voters().contains(node)
                 && next.voters().contains(node)
                 && active.contains(node)
+                && !cx.has_diverged(*node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);

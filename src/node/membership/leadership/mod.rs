@@ -130,6 +130,9 @@ impl Leadership {
             let is_concerned = self.priority > 0 || Some(node) == leader;
             if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
                 cx.send_to(node, PeerMessage::Fitness(own));
+                if let Some(limit) = cx.database.resources.command_limit {
+                    cx.send_to(node, PeerMessage::CommandLimit(limit));
+                }
             }
         }
     }
@@ -142,7 +145,7 @@ impl Leadership {
         self.rivals = rivals.map(|node| (*node, count(node))).collect();
         let unfitness = own.unfitness(timing, queued);
         let needed = match unfitness {
-            Some(Unfitness::DiskFull | Unfitness::LacksState) => REVIEWS_IF_UNABLE,
+            Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => REVIEWS_IF_UNABLE,
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
             None => REVIEWS_IF_FIT,
             // The shutdown transfers the leadership at its own time.

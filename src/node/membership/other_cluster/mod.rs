@@ -113,6 +113,8 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Repair(_)
         | PeerMessage::Beat(_)
         | PeerMessage::Fitness(_)
+        | PeerMessage::CommandLimit(_)
+        | PeerMessage::HashPoll(_)
         | PeerMessage::Alterations(_)
         | PeerMessage::Damaged(_)
         | PeerMessage::Forward { .. }

@@ -166,6 +166,7 @@ impl Rank {
             | PeerMessage::Introduction(_)
             | PeerMessage::Behind
             | PeerMessage::Fitness(_)
+            | PeerMessage::CommandLimit(_)
             | PeerMessage::OlderCluster { .. }
             | PeerMessage::ClusterAge { .. }
             | PeerMessage::EqualAges
@@ -176,6 +177,7 @@ impl Rank {
             | PeerMessage::Beat(_)
             | PeerMessage::Alterations(_)
             | PeerMessage::Damaged(_)
+            | PeerMessage::HashPoll(_)
             | PeerMessage::Snapshot(SnapshotMessage::Received { .. })
             | PeerMessage::StateTransfer(StateMessage::Request(..) | StateMessage::WantsSnapshot(_))
             | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_)) | Traffic::Probe(_))

@@ -24,6 +24,9 @@ const BYTES_AT_ONCE: usize = 64 * 1024;
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
+        if self.state.verdict.is_outvoted() && matches!(query, ReadRequest::State(..)) {
+            return self.cx.refuse_request(id, Rejection::Unconfirmed);
+        }
         match self.admit_question(&query) {
             Ok(()) => self.state.reads.queue(id, query),
             Err(rejection) => self.cx.refuse_request(id, rejection),
@@ -134,7 +137,7 @@ impl<S: StateMachine> Node<S> {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
-            if self.state.state_transfer.progress().is_some() {
+            if self.state.state_transfer.progress().is_some() || self.state.verdict.is_outvoted() {
                 self.cx.refuse_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));

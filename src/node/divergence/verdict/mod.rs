@@ -1,0 +1,244 @@
+//! Decides by a majority which node has diverged.
+//!
+//! The log has only the leader's hashes, and the leader may be the node that is wrong. So a node that another one contradicts
+//! *polls* the members: it sends them its recent hashes, and they reply with theirs. A sound cluster sends nothing.
+//!
+//! | The node is | If | Effect |
+//! |---|---|---|
+//! | outvoted | a quorum agrees on other hashes than its own | unready, unfit to lead, and no linearizable queries |
+//! | suspect | it differs from the leader, and no other voter sides with it or has a third result | unready |
+//!
+//! A quorum that agrees can serve the clients, so a verdict never causes an outage. The verdict ends when a quorum has this
+//! node's state again. A suspicion stops a rollout that has too few witnesses, as among nodes of an earlier release.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::state_hash;
+use crate::application::state_machine::{Hashes, Rules};
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::protocol::message::{HashPoll, PeerMessage};
+use crate::raft::Membership;
+
+/// Number of marks that are kept, besides the last audit.
+const MARKS_MAX: usize = 8;
+/// Time for which a node in service waits for witnesses before it counts as suspect.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The recent hashes of the members, and what follows from them for this node.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Verdict {
+    /// The oldest and the latest version that this node's binary supports.
+    versions: (u16, u16),
+    rounds: BTreeMap<LogIndex, Round>,
+    last_audit: LogIndex,
+    /// Index of the last round that has decided whether this node is outvoted.
+    decided_at: LogIndex,
+    is_outvoted: bool,
+    polls_at: Option<Instant>,
+}
+
+/// The hashes at one mark or audit.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Round {
+    feature_level: u16,
+    hashes: BTreeMap<NodeId, Hashes>,
+    claim: Option<Claim>,
+}
+
+/// The hashes that a leader has put into the log.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Claim {
+    hashes: Hashes,
+    applied_at: Instant,
+    /// Whether this node had caught up by then.
+    was_in_service: bool,
+}
+
+impl Verdict {
+    pub(in crate::node) fn start(rules: &Rules) -> Verdict {
+        Verdict { versions: rules.versions().into_inner(), ..Verdict::default() }
+    }
+
+    pub(in crate::node) fn is_outvoted(&self) -> bool {
+        self.is_outvoted
+    }
+
+    /// Returns the index at which this node is outvoted, if `node` contradicts it there.
+    pub(in crate::node) fn outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
+        let round = self.rounds.get(&self.decided_at)?;
+        let agrees = round.agree(round.hashes.get(&cx.config.id)?, round.hashes.get(&node)?)?;
+        (self.is_outvoted && !agrees).then_some(self.decided_at)
+    }
+
+    pub(in crate::node) fn is_suspect(&self, cx: &Context) -> bool {
+        self.rounds.range(self.decided_at..).any(|(_, round)| round.is_suspect(cx))
+    }
+
+    /// Begins the round of the mark that was just applied.
+    pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
+        let feature_level = cx.metadata().feature_level();
+        self.rounds.insert(cx.applied, Round { feature_level, hashes: BTreeMap::new(), claim: None });
+        let oldest = self.rounds.keys().copied().filter(|at| *at != self.last_audit).nth_back(MARKS_MAX);
+        if let Some(oldest) = oldest {
+            self.rounds.remove(&oldest);
+        }
+    }
+
+    /// Begins the round of the audit that was just applied.
+    pub(in crate::node) fn begin_audit(&mut self, cx: &Context) {
+        self.last_audit = cx.applied;
+        self.begin_mark(cx);
+    }
+
+    /// Notes hashes from the log. They may be those of an earlier process, so they replace no others.
+    pub(in crate::node) fn note_claim(
+        &mut self,
+        cx: &Context,
+        leader: NodeId,
+        at: LogIndex,
+        hashes: Hashes,
+        was_in_service: bool,
+    ) {
+        let Some(round) = self.rounds.get_mut(&at) else { return };
+        round.claim = Some(Claim { hashes, applied_at: cx.now, was_in_service });
+        if leader != cx.config.id {
+            round.hashes.entry(leader).or_insert(hashes);
+        }
+        self.decide(cx, at);
+    }
+
+    /// Notes the hashes of a member, which may be this node.
+    pub(in crate::node) fn note_hashes(&mut self, cx: &Context, node: NodeId, at: LogIndex, hashes: Hashes) {
+        if let Some(round) = self.rounds.get_mut(&at)
+            && round.hashes.insert(node, hashes) != Some(hashes)
+        {
+            self.decide(cx, at);
+        }
+    }
+
+    pub(in crate::node) fn handle_poll(&mut self, cx: &mut Context, from: NodeId, poll: HashPoll) {
+        for (at, hashes) in poll.hashes.into_iter().take(MARKS_MAX + 1) {
+            self.note_hashes(cx, from, at, hashes);
+        }
+        if !poll.is_reply {
+            self.send(cx, from, true);
+        }
+    }
+
+    fn decide(&mut self, cx: &Context, at: LogIndex) {
+        let round = &self.rounds[&at];
+        if at < self.decided_at {
+            return;
+        }
+        if round.is_disputed(cx) {
+            self.polls_at.get_or_insert(cx.now);
+        }
+        let (Some(members), Some(own)) = (cx.membership(), round.hashes.get(&cx.config.id)) else { return };
+        // Equal answers do not show that an earlier difference has left the state.
+        let confirms = |other: &Hashes| {
+            round.agree(own, other) == Some(true)
+                && (at == self.decided_at || round.same_state(own, other).is_some())
+        };
+        if round.outvotes(own, members) {
+            self.is_outvoted = true;
+            self.decided_at = at;
+        } else if members.is_quorum(&round.nodes(confirms)) {
+            self.is_outvoted = false;
+            self.decided_at = at;
+        }
+    }
+
+    fn send(&self, cx: &mut Context, to: NodeId, is_reply: bool) {
+        let own = self.rounds.iter().filter_map(|(at, round)| Some((*at, *round.hashes.get(&cx.config.id)?)));
+        let hashes = own.collect();
+        if to != cx.config.id && cx.can_send() && !cx.links.has_lost(to) {
+            cx.send_to(to, PeerMessage::HashPoll(HashPoll { versions: self.versions, hashes, is_reply }));
+        }
+    }
+}
+
+impl Round {
+    /// Returns whether two nodes agree in everything that can be compared, or `None` if nothing can.
+    fn agree(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+        let answers = first.answers.zip(second.answers).map(|(first, second)| first == second);
+        answers.into_iter().chain(self.same_state(first, second)).reduce(|answers, state| answers && state)
+    }
+
+    fn same_state(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+        state_hash::same_content(first.state?, second.state?, self.feature_level)
+    }
+
+    fn nodes(&self, matches: impl Fn(&Hashes) -> bool) -> BTreeSet<NodeId> {
+        self.hashes.iter().filter(|(_, hashes)| matches(hashes)).map(|(node, _)| *node).collect()
+    }
+
+    fn outvotes(&self, own: &Hashes, members: &Membership) -> bool {
+        let contradicts = |other: &Hashes| self.agree(own, other) == Some(false);
+        self.hashes.values().filter(|rival| contradicts(rival)).any(|rival| {
+            members
+                .is_quorum(&self.nodes(|other| contradicts(other) && self.agree(rival, other) == Some(true)))
+        })
+    }
+
+    fn is_disputed(&self, cx: &Context) -> bool {
+        let Some(own) = self.hashes.get(&cx.config.id) else { return false };
+        let is_member = |node: &NodeId| cx.membership().is_some_and(|members| members.contains(*node));
+        self.standing_claim(cx).is_some()
+            || self.nodes(|other| self.agree(own, other) == Some(false)).iter().any(is_member)
+    }
+
+    /// Returns the leader's hashes if they contradict this node, but none of the other voters.
+    fn standing_claim(&self, cx: &Context) -> Option<Claim> {
+        let claim = self.claim?;
+        let members = cx.membership()?;
+        let mut opponents = self.nodes(|other| self.agree(&claim.hashes, other) == Some(false));
+        let is_alone =
+            opponents.remove(&cx.config.id) && !opponents.iter().any(|node| members.is_voter(*node));
+        // The only voter can differ from its own earlier process.
+        (is_alone && !members.is_quorum(&[cx.config.id].into())).then_some(claim)
+    }
+
+    fn is_suspect(&self, cx: &Context) -> bool {
+        let Some(claim) = self.standing_claim(cx) else { return false };
+        // A voter that is down might side with this node, and stops a rollout by itself.
+        let lacks_witness =
+            cx.membership().into_iter().flat_map(Membership::voters).any(|node| cx.links.has_lost(*node));
+        !claim.was_in_service || (claim.applied_at + GRACE <= cx.now && !lacks_witness)
+    }
+}
+
+impl Part for Verdict {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.polls_at
+    }
+
+    /// Polls for as long as the dispute lasts, because a member may be behind, or be restarted with another binary.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.polls_at.take_if(|due| *due <= cx.now).is_none() {
+            return;
+        }
+        if self.is_outvoted || self.rounds.range(self.decided_at..).any(|(_, round)| round.is_disputed(cx)) {
+            self.polls_at = Some(cx.now + cx.election_timeout());
+            let members: Vec<NodeId> = cx.membership().into_iter().flat_map(Membership::members).collect();
+            for node in members {
+                self.send(cx, node, false);
+            }
+        }
+    }
+
+    /// A snapshot replaces a state in memory. A database keeps its rows, unless it gets a copy.
+    fn handle_restored(&mut self, cx: &mut Context) {
+        if !cx.is_on_disk {
+            *self = Verdict { versions: self.versions, ..Verdict::default() };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
