@@ -9,6 +9,7 @@ pub mod knobs;
 pub mod machine;
 pub mod payload;
 pub mod primitives;
+pub(crate) mod ration;
 pub(crate) mod redact;
 pub mod rng;
 pub mod shared_map;

@@ -13,7 +13,7 @@ use super::format::is_cbor_of;
 use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 
-/// Number of further loads that must agree before a difference counts as a change of the value.
+/// Number of further loads that must agree before a reordering counts as a change of the value.
 const CONTROL_LOADS: usize = 32;
 
 /// Describes a snapshot that survives a round trip. `original` is the state that it was made from.
@@ -35,20 +35,24 @@ pub(super) fn check<T: Replicated>(
         Encoding::Custom
     };
     let content = (encoding == Encoding::Custom).then(|| digest::of_value(&decoded));
-    drop(decoded);
     let verified = Verified { encoding, content, ..Verified::default() };
     if again == snapshot {
         return Ok(verified);
     }
-    if hash_of_histogram(&again) == hash_of_histogram(snapshot) {
-        let loaded = digest::of_fields(&T::load(version, snapshot)?);
-        if loads_to::<T>(version, &again, &loaded)? {
+    if let Some(original) = original
+        && content.is_some_and(|content| content == digest::of_value(&original))
+    {
+        // Unless an order or a random value explains the other bytes, they come from a field that serde skips.
+        let has_same_order =
+            codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(&decoded, &bytes));
+        drop(original);
+        if !has_same_order || T::load(version, snapshot)?.save(version) != again {
             return Ok(verified);
         }
     }
-    if encoding == Encoding::Custom
-        && let Some(original) = original.map(|state| digest::of_fields(&state))
-        && loads_to::<T>(version, snapshot, &original)?
+    drop(decoded);
+    if hash_of_histogram(&again) == hash_of_histogram(snapshot)
+        && load_alike::<T>(version, [snapshot, &again])?
     {
         return Ok(verified);
     }
@@ -56,27 +60,28 @@ pub(super) fn check<T: Replicated>(
     Err(RestoreError(format!(
         "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
          look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \
-         `untagged` enum whose earlier variant matches a later one, or a field that `load` skips or misreads",
+         `untagged` enum whose earlier variant matches a later one, a field that `load` skips or misreads, or one that \
+         `save` omits and that lacks `#[serde(skip)]`",
         again.len(),
         snapshot.len()
     )))
 }
 
-/// Returns whether a snapshot loads to the `expected` fields, apart from the order within collections.
+/// Returns whether two snapshots load to the same fields, apart from the order within collections.
 ///
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
 /// from a clock.
-fn loads_to<T: Replicated>(version: u16, snapshot: &[u8], expected: &Fields) -> Result<bool, RestoreError> {
-    let load = || T::load(version, snapshot).map(|state| digest::of_fields(&state));
-    let loaded = load()?;
-    let fields = loaded.keys().chain(expected.keys());
-    let mut different: Vec<_> = fields.filter(|field| loaded.get(field) != expected.get(field)).collect();
-    for _ in 0..CONTROL_LOADS {
+fn load_alike<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
+    let load = |snapshot| T::load(version, snapshot).map(|state| digest::of_fields(&state));
+    let loaded = [load(snapshots[0])?, load(snapshots[1])?];
+    let fields = loaded.iter().flat_map(Fields::keys);
+    let mut different: Vec<_> = fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
+    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_LOADS) {
         if different.is_empty() {
             break;
         }
-        let control = load()?;
-        different.retain(|field| control.get(field) == loaded.get(field));
+        let control = load(snapshot)?;
+        different.retain(|field| control.get(field) == earlier.get(field));
     }
     Ok(different.is_empty())
 }

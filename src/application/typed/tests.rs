@@ -243,6 +243,9 @@ struct Sales {
     rates: Rates,
     total: serde_json::Number,
     is_rounded: bool,
+    /// `save` writes it, and `load` forgets it.
+    #[serde(skip)]
+    forgotten: u8,
 }
 
 impl Replicated for Sales {
@@ -261,18 +264,18 @@ impl Replicated for Sales {
 
     fn save(&self, _version: u16) -> Vec<u8> {
         let json = serde_json::to_vec(self).unwrap();
-        [&xxhash_rust::xxh3::xxh3_64(&json).to_le_bytes()[..], &json].concat()
+        [&xxhash_rust::xxh3::xxh3_64(&json).to_le_bytes()[..], &[self.forgotten], &json].concat()
     }
 
     fn load(_version: u16, snapshot: &[u8]) -> Result<Sales, RestoreError> {
-        let sales: Sales = serde_json::from_slice(&snapshot[8..]).unwrap();
+        let sales: Sales = serde_json::from_slice(&snapshot[9..]).unwrap();
         Ok(if sales.is_rounded { Sales { total: 100.into(), ..sales } } else { sales })
     }
 }
 
 fn sales() -> Sales {
     let rates = (0..50).map(|key| (key, (None, key.to_string()))).collect();
-    Sales { rates, total: "99.94999999999999".parse().unwrap(), is_rounded: false }
+    Sales { rates, total: "99.94999999999999".parse().unwrap(), is_rounded: false, forgotten: 0 }
 }
 
 #[test]
@@ -282,6 +285,7 @@ fn round_trip_accepts_any_format_in_which_the_value_survives() {
     assert_eq!(verify(sales()).unwrap().content, content);
     assert_ne!(verify(Sales { total: 1.into(), ..sales() }).unwrap().content, content);
     assert!(verify(Sales { is_rounded: true, ..sales() }).unwrap_err().0.contains("floats"));
+    assert!(verify(Sales { forgotten: 1, rates: Rates::new(), ..sales() }).is_err());
 }
 
 #[test]

@@ -54,7 +54,7 @@ impl Context {
                 && !members.is_quorum(&members.members().filter(has_room).collect()))
     }
 
-    /// Returns the length of the longest command for which the full databases of all voters have room.
+    /// Returns the length of the longest command for which this node's database and the other voters have room.
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
         let counts = |node: NodeId| {
             self.fitness_of(node).obstacle == Some(Unfitness::DiskFull)

@@ -36,7 +36,7 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
-        if self.state.verdict.is_outvoted() || self.state.verdict.is_suspect(&self.cx) {
+        if self.state.verdict.is_outvoted(&self.cx) || self.state.verdict.is_suspect(&self.cx) {
             return Err(NotReady::Diverged);
         }
         let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());

@@ -105,7 +105,7 @@ impl State {
             lease_timer: LeaseTimer::start(&rules),
             verdict: Verdict::start(&rules),
             binary_versions: BinaryVersions::start(rules),
-            snapshots: Snapshots::start(logs.room(), entries),
+            snapshots: Snapshots::start(logs.room(), entries).with_log_room(logs.room_for_entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(logs, now),
             ..State::default()

@@ -82,7 +82,7 @@ pub(crate) enum PeerMessage {
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
-    /// Follows the fitness of a node whose database is full: the length of the longest command that it has room for.
+    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has room for.
     CommandLimit(u64),
     HashPoll(HashPoll),
     /// Tells a follower that this node leads an older cluster of the same name.
@@ -156,6 +156,7 @@ pub(crate) struct HashPoll {
     /// The oldest and the latest version that its binary supports.
     pub(crate) versions: (u16, u16),
     pub(crate) hashes: Vec<(LogIndex, Hashes)>,
+    pub(crate) is_outvoted: bool,
     pub(crate) is_reply: bool,
 }
 

@@ -85,6 +85,7 @@ impl Proposals {
         let is_full = cx.databases_are_full();
         let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
         self.reject_held(cx, &rejection, is_leaving || has_filled);
+        // The limit may have fallen since a command was admitted.
         let limit = if is_full { cx.command_limit() } else { None };
         while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers) {
             if limit.is_some_and(|limit| to_u64(submitted.proposal.length()) > limit) {

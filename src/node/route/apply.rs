@@ -96,6 +96,10 @@ impl<S: StateMachine> Node<S> {
                 self.cx.database.note_command(entry.len());
                 self.state.comparison.plan(&self.cx);
                 self.state.snapshots.note_smaller(self.cx.now);
+                // A leader has counted the command when it admitted it.
+                if !self.cx.leads() {
+                    self.state.snapshots.charge(at.index, entry.len());
+                }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
             Applied::Listed(node, ..) => {

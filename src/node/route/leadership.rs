@@ -15,6 +15,20 @@ impl<S: StateMachine> Node<S> {
             let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
             self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
             self.report_damage();
+            self.report_command_limit();
+        }
+    }
+
+    /// Log and database -> leader: names the length of the longest command for which a full disk has room.
+    fn report_command_limit(&mut self) {
+        let Node { cx, state, .. } = self;
+        let limit =
+            state.snapshots.command_limit().into_iter().chain(cx.database.resources.command_limit).min();
+        if let Some((limit, leader)) = limit.zip(cx.leader())
+            && !cx.leads()
+            && cx.can_send()
+        {
+            cx.send_to(leader, PeerMessage::CommandLimit(limit));
         }
     }
 
@@ -39,7 +53,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn obstacle(&self) -> Option<Unfitness> {
         (self.cx.lacks_state.then_some(Unfitness::LacksState))
             .or(self.state.leaving.since.map(|_| Unfitness::ShuttingDown))
-            .or(self.state.verdict.is_outvoted().then_some(Unfitness::Diverged))
+            .or(self.state.verdict.is_outvoted(&self.cx).then_some(Unfitness::Diverged))
             .or(self.accepts_only_deletions().then_some(Unfitness::DiskFull))
     }
 

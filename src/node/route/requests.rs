@@ -116,7 +116,9 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
-            NodeRequest::Export(_, ExportRequest::Begin { .. }) if self.state.verdict.is_outvoted() => {
+            NodeRequest::Export(_, ExportRequest::Begin { .. })
+                if self.state.verdict.is_outvoted(&self.cx) =>
+            {
                 self.cx.reject(Rejection::Unconfirmed)
             }
             NodeRequest::Export(key, request) => {
@@ -237,11 +239,16 @@ impl<S: StateMachine> Node<S> {
     /// Continues with the answer of the state machine. The node may have lost its leadership meanwhile.
     pub(super) fn admit_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
+        let limit = self.state.snapshots.command_limit().into_iter().chain(self.cx.command_limit()).min();
+        let is_too_long = limit.is_some_and(|limit| to_u64(proposal.length()) > limit);
         let rejection = match (
-            proposal.command().is_some_and(|command| self.host.grows(command)),
+            proposal.command().is_some_and(|command| self.host.grows(command)) || is_too_long,
             self.admit(proposal),
         ) {
-            (false, Ok(())) => return self.state.proposals.push(&self.cx, id, submitted),
+            (false, Ok(())) => {
+                self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
+                return self.state.proposals.push(&self.cx, id, submitted);
+            }
             (false, Err(rejection)) => rejection,
             (true, _) if self.state.leadership.has_rival() => Rejection::HandingOver,
             (true, _) => Rejection::DiskFull,

@@ -36,6 +36,7 @@ use super::parts::Part;
 use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::primitives::to_u64;
+use crate::base::ration::Ration;
 use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
@@ -44,6 +45,8 @@ use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapsho
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 /// Shortest and longest pause after a snapshot of a leader that could not be used.
 const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+/// Space that a command is assumed to take in the log besides its own length, in bytes.
+const ENTRY_OVERHEAD: u64 = 128;
 
 /// Snapshot in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -84,6 +87,8 @@ pub(super) struct Snapshots {
     lacks_room: bool,
     /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
+    /// The room of the log at that time, until a snapshot or the operator frees some.
+    ration: Option<Ration>,
     /// Length of the last state that had no room, in bytes.
     too_long: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
@@ -119,6 +124,26 @@ impl Snapshots {
         let lacks_room = room.missing.is_some() || room.lacks_snapshot;
         let full_at = entries.last().map_or(LogIndex::default(), |last| last.at.index);
         Snapshots { is_wanted: lacks_room, lacks_room, full_at, ..Snapshots::default() }
+    }
+
+    /// Rations the room of the log, if the disk is full.
+    pub(super) fn with_log_room(self, bytes: Option<u64>) -> Snapshots {
+        let ration = if self.lacks_room { bytes.map(|left| Ration { left, used: 0 }) } else { None };
+        Snapshots { ration, ..self }
+    }
+
+    /// Returns the length of the longest command for which a full log has room.
+    pub(super) fn command_limit(&self) -> Option<u64> {
+        self.ration.map(Ration::command_limit)
+    }
+
+    /// Counts a command at this index against that room, unless it was in the log at the start.
+    pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
+        if let Some(ration) = &mut self.ration
+            && index > self.full_at
+        {
+            ration.take(to_u64(length) + ENTRY_OVERHEAD);
+        }
     }
 
     /// Checks whether the state must not grow, because the disk was full.
@@ -294,6 +319,9 @@ impl Snapshots {
             let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
             let has_room = recorded >= Some(self.full_at) && !replicas_lack_room;
             self.lacks_room &= !has_room;
+            if recorded >= Some(self.full_at) {
+                self.ration = None;
+            }
         }
     }
 
@@ -357,6 +385,7 @@ impl Part for Snapshots {
     /// Notes that the log has room again. Only a snapshot shows whether the state has, too.
     fn handle_room(&mut self, cx: &mut Context) {
         self.too_long = 0;
+        self.ration = None;
         self.note_smaller(cx.now);
         self.lacks_room &= cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
     }

@@ -9,11 +9,12 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{PAUSE, Snapshots, first_limit};
+use super::{ENTRY_OVERHEAD, PAUSE, SnapshotTask, Snapshots, first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine as _;
+use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
@@ -21,6 +22,7 @@ use crate::cluster_state::session::{ClusterTime, ControlEntry, Proposal};
 use crate::node::compat::rejection;
 use crate::node::parts::Part as _;
 use crate::node::tests::catch_up;
+use crate::node::tests::cluster::Cluster;
 use crate::node::{
     Caller, Config, Halt, Input, Limits, Message, Node, Output, Rejection, Reply, Request, SnapshotMessage,
 };
@@ -229,5 +231,26 @@ fn snapshot_of_an_unsupported_version_is_joined_but_not_decoded() {
         jobs.begin_to_join(vec![state.clone()], checksum, Some(decoder), Rules::new("store", versions));
         assert_eq!(jobs.waiting.take().unwrap().write(), state);
         assert_eq!(jobs.take_restored().is_some(), is_decoded);
+    }
+}
+
+#[test]
+fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
+    const ROOM: u64 = 100_000;
+    let mut cluster = Cluster::form(vec![KeyValue::default()]);
+    cluster.stop(1);
+    let durable = &mut cluster.disk(1).durable;
+    durable.logs = durable.logs.clone().with_room(Room { lacks_snapshot: true, ..Room::default() });
+    durable.logs.room_for_entries = Some(ROOM);
+    cluster.start(1, KeyValue::default()).unwrap();
+    // No snapshot frees the log meanwhile.
+    cluster.nodes.get_mut(&1).unwrap().state.snapshots.task = Some(SnapshotTask::Freeing);
+    cluster.pass(Duration::from_secs(2));
+    let mut used = 0;
+    for length in [900, 100, 10] {
+        let command = Transaction::new().then(Operation::delete(vec![b'k'; length]));
+        let accepted = cluster.propose(&command.encode(), 1000);
+        used += accepted * (to_u64(length) + ENTRY_OVERHEAD);
+        assert!(accepted > 0 && used < ROOM, "{accepted} keys of {length} bytes");
     }
 }

@@ -142,6 +142,9 @@ pub struct Logs<T> {
     all: BTreeMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
+    /// Bytes that Raft entries may take, if the store knows that.
+    #[serde(skip)]
+    pub(crate) room_for_entries: Option<u64>,
     /// Summaries that stand for the batches, if the disk does not list them.
     #[serde(skip)]
     summaries: Option<Summaries>,
@@ -216,7 +219,13 @@ impl<T> Entry<T> {
 
 impl<T> Default for Logs<T> {
     fn default() -> Logs<T> {
-        Logs { all: BTreeMap::new(), room: Room::default(), summaries: None, damage: None }
+        Logs {
+            all: BTreeMap::new(),
+            room: Room::default(),
+            summaries: None,
+            room_for_entries: None,
+            damage: None,
+        }
     }
 }
 
@@ -316,7 +325,13 @@ impl<T> Logs<T> {
             (*partition, Log { start, end, high_watermark, batches })
         };
         let (summaries, damage) = (self.summaries.clone(), self.damage.clone());
-        Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries, damage }
+        Logs {
+            all: self.all.iter().map(log).collect(),
+            room: self.room,
+            room_for_entries: self.room_for_entries,
+            summaries,
+            damage,
+        }
     }
 
     /// Returns the logs of records, without the [tombstone logs](self#tombstones).

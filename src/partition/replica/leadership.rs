@@ -113,7 +113,8 @@ impl Joiner {
         }
         let round = now.saturating_since(before.at);
         let is_steady = self.last_round.replace(round).is_some_and(|last| last <= round);
-        if round < lag_max && (is_steady || self.awaited_until.is_some()) {
+        // The deadline counts from the start of this round, so the next one has to fit, too.
+        if round < lag_max / 2 && (is_steady || self.awaited_until.is_some()) {
             self.awaited_until = Some(before.at + lag_max);
         }
     }

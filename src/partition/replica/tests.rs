@@ -719,6 +719,12 @@ fn commits_wait_for_a_joiner_only_when_it_has_stopped_gaining() {
 }
 
 #[test]
+fn commits_do_not_wait_for_a_joiner_that_is_too_slow_for_the_isr() {
+    let leader = with_joiner(&mut World::new(), &[0, 6000, 12_000]);
+    assert_eq!(leader.high_watermark(), leader.log().end);
+}
+
+#[test]
 fn commits_stop_waiting_for_a_joiner_that_is_fenced_or_silent() {
     for is_fenced in [true, false] {
         let mut world = World::new();

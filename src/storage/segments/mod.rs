@@ -274,7 +274,8 @@ impl<F: Folder> SegmentStorage<F> {
         let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
-        let logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
+        let mut logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
+        logs.room_for_entries = storage.room_for_entries();
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
     }
@@ -457,7 +458,9 @@ impl State {
 
 impl<F: Folder> Storage for SegmentStorage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        self.recovered.take().ok_or_else(|| StorageError::Open {
+        // A restore recovers its target, which the caller may have checked before.
+        let is_empty = self.state == State::default() && self.index.live_bytes(u64::MAX).1 == 0;
+        self.recovered.take().or_else(|| is_empty.then(Durable::default)).ok_or_else(|| StorageError::Open {
             place: self.folder.place(),
             reason: "its state was already recovered; use the result of the first `recover` or of \
                      `open_or_quarantine`, or open the store again"

@@ -181,6 +181,14 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
     }
 
+    /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
+    pub(super) fn room_for_entries(&self) -> Option<u64> {
+        let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
+        let room = (segments * self.segment_bytes)
+            .saturating_add(self.current.length.saturating_sub(self.current.end));
+        Some(room.saturating_sub(self.segment_bytes / 1024))
+    }
+
     /// Checks whether a disk that was full at the start has room for several segments now, or else for the last snapshot that failed.
     pub(super) fn has_room_again(&mut self) -> bool {
         let has_room = if self.awaits_room {

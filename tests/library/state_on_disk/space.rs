@@ -26,19 +26,24 @@ fn small_inserts_stop_before_deletions_and_those_before_the_space_is_gone() {
     for is_leader_full in [true, false] {
         let mut nodes = Nodes::with_directories(0);
         let full = if is_leader_full { vec![1, 2, 3] } else { nodes.followers().to_vec() };
-        for (free, expected) in [
-            (RESERVE * 3 / 4, [true, true, true]),
-            (RESERVE * 2 / 5, [false, true, true]),
-            (RESERVE / 5, [false, false, true]),
-            (RESERVE / 9, [false, false, false]),
-            (RESERVE * 2, [true, true, true]),
-        ] {
-            for node in &full {
-                nodes.set_free(*node, free);
+        // What another user of the disk has taken does not count against the commands.
+        let mut free = RESERVE / 3;
+        for node in &full {
+            nodes.set_free(*node, free);
+        }
+        for bytes in [900, 30, 0] {
+            let before = free;
+            while nodes.try_put(1, bytes) != Reply::Rejected(Rejection::DiskFull) {
+                free -= RESERVE / 100;
+                for node in &full {
+                    nodes.settings(*node).free_bytes = Some(free);
+                }
+                nodes.cluster.pass(2 * SECOND);
             }
-            let accepted =
-                [900, 30, 0].map(|bytes| nodes.try_put(1, bytes) != Reply::Rejected(Rejection::DiskFull));
-            assert_eq!(accepted, expected, "{free} bytes free");
+            assert!(
+                (RESERVE / 8..before).contains(&free),
+                "values of {bytes} bytes leave {free} of {before}"
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ use rivven_cluster::time::WallSeconds;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::{Batches, read_all};
+use super::history::{Batches, read_all, read_logs};
 use super::marks::Mark;
 use super::run::Run;
 use crate::cluster::storage::folder::SimFolder;
@@ -138,7 +138,7 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
     found.check(target.node).expect("a restored node starts");
     let snapshot = found.snapshot.expect("a restored store is not quarantined");
     assert!(snapshot.membership.voters().iter().eq([&target.node]), "a restored node is not the only voter");
-    let restored = read_all(&mut store).expect("a restored store is readable");
+    let restored = read_logs(&mut store, &found.logs).expect("a restored store is readable");
     // The metadata of this cluster has no partitions.
     let expected = if is_of_cluster { &[] } else { &batches[..] };
     assert!(fate == Fate::ChangesForged || restored == expected, "a restore yields other batches");

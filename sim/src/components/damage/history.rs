@@ -161,13 +161,19 @@ impl History {
 
 /// Recovers a store, and reads all of its batches.
 pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError> {
-    let (logs, mut found) = (store.recover()?.logs, Vec::new());
-    store.read_all(&logs, &mut |partition, batch| {
+    let logs = store.recover()?.logs;
+    read_logs(store, &logs)
+}
+
+/// Reads all batches of a store that is already recovered.
+pub(super) fn read_logs(store: &mut impl Storage, logs: &Logs<()>) -> Result<Batches, StorageError> {
+    let mut found = Vec::new();
+    store.read_all(logs, &mut |partition, batch| {
         found.push((partition, batch));
         true
     })?;
     let mut visits = 0;
-    store.read_all(&logs, &mut |_, _| {
+    store.read_all(logs, &mut |_, _| {
         visits += 1;
         false
     })?;

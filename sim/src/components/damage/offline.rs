@@ -9,7 +9,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::primitives::to_u64;
 
 use super::faults::{Faults, Severity};
-use super::history::read_all;
+use super::history::{read_all, read_logs};
 use super::marks::Mark;
 use super::run::Run;
 use super::{backups, layout};
@@ -46,8 +46,9 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 
 fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
     let mut store = resume(ReadOnly(copy))?;
-    run.history.check_start(&store.recover()?);
-    let found = read_all(&mut store)?;
+    let durable = store.recover()?;
+    run.history.check_start(&durable);
+    let found = read_logs(&mut store, &durable.logs)?;
     run.history.check_batches(&found);
     let counted: u64 = store.survey()?.sizes.values().map(|(batches, _)| batches).sum();
     assert!(found == run.history.live(), "a verification overlooks lost records");

@@ -9,18 +9,16 @@
 //! | 1 | reports that the disk is full, so that the leader rejects commands that grow the state |
 //! | 1/2 | deletes its ballast, a file of that size |
 //! | 1/4 | pauses a transfer to itself |
+//! | 1/8 | accepts no command; the space down to here is [rationed](crate::base::ration) |
 //!
 //! The ballast is for what no leader can prevent, such as another user of the disk. It lets a restart apply the commands that
 //! precede the first deletion.
-//!
-//! `grows` can be wrong, and its default only guesses from the length. So a full disk also [limits the length](command_limit)
-//! of the commands that are said not to grow. The limit shrinks with the space. Inserts therefore stop before the shorter
-//! deletions do, and all commands stop while a start still has room.
 
 use std::io;
 
 use super::directory::Directory;
 use crate::base::primitives::{to_u64, to_usize};
+use crate::base::ration::Ration;
 
 /// Default reserve, in bytes.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
@@ -38,19 +36,6 @@ pub(crate) fn disk_cost(length: usize, reserve: u64) -> u64 {
     4 * to_u64(length) + reserve / 64
 }
 
-/// Returns the length of the longest command that a full disk with this much room accepts.
-///
-/// It halves with each twentieth of the reserve: from 1 MiB to 1 KiB at half of it, and 32 bytes at a quarter. Below an
-/// eighth, it is zero.
-fn command_limit(room: u64, reserve: u64) -> u64 {
-    if room < reserve / 8 {
-        return 0;
-    }
-    // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
-    let steps = room.min(reserve).saturating_mul(20 * 8) / reserve.max(1);
-    ((8 + steps % 8) << (steps / 8)) / 8
-}
-
 /// The directory of a database, and its free space when that was last measured.
 pub(super) struct Space {
     pub(super) directory: Option<Box<dyn Directory>>,
@@ -63,6 +48,9 @@ pub(super) struct Space {
     /// Space that the commits since the last sync may yet take.
     pub(super) unsynced: u64,
     pub(super) is_full: bool,
+    ration: Ration,
+    /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
+    uncharged: u64,
 }
 
 impl Space {
@@ -75,6 +63,8 @@ impl Space {
             reusable: 0,
             unsynced: 0,
             is_full: false,
+            ration: Ration::default(),
+            uncharged: 0,
         }
     }
 
@@ -98,6 +88,10 @@ impl Space {
     pub(super) fn note_write(&mut self, length: usize) {
         let most = self.reserve.saturating_mul(HELD_BACK_MAX);
         self.unsynced = self.unsynced.saturating_add(disk_cost(length, self.reserve)).min(most);
+        if self.is_full {
+            self.uncharged =
+                self.uncharged.saturating_add(disk_cost(length, self.reserve)).min(self.reserve / 4);
+        }
     }
 
     /// Returns whether the disk may fill unnoticed, because an engine can keep pages in memory until a sync.
@@ -138,12 +132,25 @@ impl Space {
     pub(super) fn review(&mut self) -> bool {
         self.is_full =
             self.free.is_some() && self.headroom() <= if self.is_full { self.reserve / 8 } else { 0 };
+        if !self.is_full {
+            self.ration.used = 0;
+            self.uncharged = 0;
+        }
+        self.update_ration();
         self.is_full
+    }
+
+    fn update_ration(&mut self) {
+        let left = self.room().unwrap_or_default().saturating_sub(self.reserve / 8);
+        let taken = self.ration.left.saturating_sub(left).min(self.uncharged);
+        let freed = left.saturating_sub(self.ration.left);
+        self.uncharged -= taken;
+        self.ration = Ration { left, used: (self.ration.used + taken).saturating_sub(freed) };
     }
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
     pub(super) fn command_limit(&self) -> Option<u64> {
-        self.is_full.then(|| command_limit(self.room().unwrap_or_default(), self.reserve))
+        self.is_full.then(|| self.ration.command_limit())
     }
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.

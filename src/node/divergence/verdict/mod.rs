@@ -8,8 +8,8 @@
 //! | outvoted | a quorum agrees on other hashes than its own | unready, unfit to lead, and no linearizable queries |
 //! | suspect | it differs from the leader, and no other voter sides with it or has a third result | unready |
 //!
-//! A quorum that agrees can serve the clients, so a verdict never causes an outage. The verdict ends when a quorum has this
-//! node's state again. A suspicion stops a rollout that has too few witnesses, as among nodes of an earlier release.
+//! A rare nondeterminism can hit each node in turn, so a verdict has an effect only while a quorum is not outvoted. It ends when a
+//! quorum has this node's state again. A suspicion stops a rollout that has too few witnesses, as among nodes of an earlier release.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,8 @@ pub(in crate::node) struct Verdict {
     /// Index of the last round that has decided whether this node is outvoted.
     decided_at: LogIndex,
     is_outvoted: bool,
+    /// The members that were outvoted according to their last poll or reply.
+    outvoted_peers: BTreeSet<NodeId>,
     polls_at: Option<Instant>,
 }
 
@@ -65,8 +67,13 @@ impl Verdict {
         Verdict { versions: rules.versions().into_inner(), ..Verdict::default() }
     }
 
-    pub(in crate::node) fn is_outvoted(&self) -> bool {
+    /// Returns whether this node is outvoted, and a quorum of the others can serve in its place.
+    pub(in crate::node) fn is_outvoted(&self, cx: &Context) -> bool {
+        let is_sound = |node: &NodeId| *node != cx.config.id && !self.outvoted_peers.contains(node);
         self.is_outvoted
+            && cx
+                .membership()
+                .is_some_and(|members| members.is_quorum(&members.members().filter(is_sound).collect()))
     }
 
     /// Returns the index at which this node is outvoted, if `node` contradicts it there.
@@ -77,7 +84,7 @@ impl Verdict {
     }
 
     pub(in crate::node) fn is_suspect(&self, cx: &Context) -> bool {
-        self.rounds.range(self.decided_at..).any(|(_, round)| round.is_suspect(cx))
+        !self.is_outvoted && self.rounds.range(self.decided_at..).any(|(_, round)| round.is_suspect(cx))
     }
 
     /// Begins the round of the mark that was just applied.
@@ -126,6 +133,11 @@ impl Verdict {
         for (at, hashes) in poll.hashes.into_iter().take(MARKS_MAX + 1) {
             self.note_hashes(cx, from, at, hashes);
         }
+        if poll.is_outvoted {
+            self.outvoted_peers.insert(from);
+        } else {
+            self.outvoted_peers.remove(&from);
+        }
         if !poll.is_reply {
             self.send(cx, from, true);
         }
@@ -158,7 +170,15 @@ impl Verdict {
         let own = self.rounds.iter().filter_map(|(at, round)| Some((*at, *round.hashes.get(&cx.config.id)?)));
         let hashes = own.collect();
         if to != cx.config.id && cx.can_send() && !cx.links.has_lost(to) {
-            cx.send_to(to, PeerMessage::HashPoll(HashPoll { versions: self.versions, hashes, is_reply }));
+            cx.send_to(
+                to,
+                PeerMessage::HashPoll(HashPoll {
+                    versions: self.versions,
+                    hashes,
+                    is_outvoted: self.is_outvoted,
+                    is_reply,
+                }),
+            );
         }
     }
 }

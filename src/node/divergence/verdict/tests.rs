@@ -9,7 +9,8 @@ use crate::node::{Caller, NotReady, Rejection, Reply, Request, compat};
 
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// Appends its own text for each command, and shows that only in its state. The command `clear` empties it.
+/// Appends its own text for each command, and shows that only in its state. `clear` empties the state, `fill`
+/// makes it large and equal on all nodes, and `?TEXT` answers whether that is its own text.
 struct Appender {
     own: &'static str,
     text: Vec<u8>,
@@ -20,6 +21,8 @@ impl StateMachine for Appender {
         match command {
             b"clear" => self.text.clear(),
             b"large" => self.text.extend(self.own.repeat(300_000).bytes()),
+            [b'?', text @ ..] => return vec![u8::from(text == self.own.as_bytes())].into(),
+            b"fill" => self.text = vec![0; 16 << 20],
             _ => self.text.extend(self.own.bytes()),
         }
         Bytes::new()
@@ -174,5 +177,17 @@ fn verdict_ends_when_a_quorum_has_the_same_state() {
         repair(&mut cluster);
         cluster.pass(SETTLED);
         assert!(!unready(&cluster).contains(&1) && answers(&mut cluster, 1));
+    }
+}
+
+#[test]
+fn nodes_that_are_outvoted_in_turn_keep_a_quorum_in_service() {
+    let mut cluster = cluster(&["a", "b", "c"]);
+    cluster.execute("fill");
+    cluster.pass(SETTLED);
+    for (command, expected) in [("?c", &[3][..]), ("?b", &[]), ("?a", &[])] {
+        cluster.execute(command);
+        cluster.pass(Duration::from_secs(2));
+        assert_eq!(unready(&cluster), expected, "after {command}");
     }
 }

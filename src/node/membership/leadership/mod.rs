@@ -130,9 +130,6 @@ impl Leadership {
             let is_concerned = self.priority > 0 || Some(node) == leader;
             if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
                 cx.send_to(node, PeerMessage::Fitness(own));
-                if let Some(limit) = cx.database.resources.command_limit {
-                    cx.send_to(node, PeerMessage::CommandLimit(limit));
-                }
             }
         }
     }

@@ -24,7 +24,7 @@ const BYTES_AT_ONCE: usize = 64 * 1024;
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
-        if self.state.verdict.is_outvoted() && matches!(query, ReadRequest::State(..)) {
+        if self.state.verdict.is_outvoted(&self.cx) && matches!(query, ReadRequest::State(..)) {
             return self.cx.refuse_request(id, Rejection::Unconfirmed);
         }
         match self.admit_question(&query) {
@@ -137,7 +137,7 @@ impl<S: StateMachine> Node<S> {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
-            if self.state.state_transfer.progress().is_some() || self.state.verdict.is_outvoted() {
+            if self.state.state_transfer.progress().is_some() || self.state.verdict.is_outvoted(&self.cx) {
                 self.cx.refuse_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));

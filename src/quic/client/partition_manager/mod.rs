@@ -165,7 +165,8 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 /// The manager keeps a local copy of the cluster's metadata, and updates it in the background until it is dropped. Its
 /// synchronous methods, such as [`route`](Self::route), read that copy without a request, so their results can be
 /// slightly stale. Nodes detect a stale route by its leader epoch. Asynchronous calls, including those of producers and
-/// consumers, find every topic and partition whose creation had returned before they began.
+/// consumers, never fail for a topic or partition whose creation had returned before they began. Keys are hashed by the
+/// number of partitions in the copy.
 ///
 /// Open one manager per process, and share it in an `Arc` with each [`Producer`](crate::Producer),
 /// [`Consumer`](crate::Consumer) and [`GroupConsumer`](crate::GroupConsumer). All nodes of the cluster must have

@@ -8,7 +8,7 @@ use rivven_cluster::driver::{
     Salvage, SegmentStorage, Storage, StorageError, SystemFolder, quarantine_store,
 };
 use rivven_cluster::id::{BootId, LeaderEpoch, Offset};
-use rivven_cluster::node::WriteBatch;
+use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
@@ -259,8 +259,8 @@ fn scrub_finds_a_damaged_payload_and_its_repair_is_durable() {
     assert_eq!([scrub(&mut store), scrub(&mut store)], [1, 0]);
     drop(store);
     let mut store = open(folder.path());
-    assert_eq!((store.recover().unwrap(), lost(&mut store)), (sound, Vec::new()));
-    assert_is_whole(&mut store);
+    assert_eq!((store.recover().unwrap(), lost(&mut store)), (sound.clone(), Vec::new()));
+    assert_is_whole(&mut store, &sound);
 }
 
 /// Checks that `verify` finds no damage, and that a backup gets every batch of partition 0.
