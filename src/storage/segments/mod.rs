@@ -459,7 +459,7 @@ impl State {
 impl<F: Folder> Storage for SegmentStorage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         // A restore recovers its target, which the caller may have checked before.
-        let is_empty = self.state == State::default() && self.index.live_bytes(u64::MAX).1 == 0;
+        let is_empty = self.state == State::default() && self.index.live_bytes(0).1 == 0;
         self.recovered.take().or_else(|| is_empty.then(Durable::default)).ok_or_else(|| StorageError::Open {
             place: self.folder.place(),
             reason: "its state was already recovered; use the result of the first `recover` or of \
