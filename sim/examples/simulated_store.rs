@@ -148,25 +148,6 @@ fn split_commit_violates_the_contract() {
     rivven_sim::storage::database_suite::commits_are_atomic::<Rig>(1);
 }
 
-#[test]
-#[should_panic = "after a failed sync"]
-fn store_that_trusts_the_page_cache_violates_the_contract() {
-    struct Rig;
-    impl DatabaseRig for Rig {
-        type Database = Store;
-        type Medium = Device;
-
-        fn open(disk: Device) -> DatabaseResult<Store> {
-            Store::new(redb::Builder::new().create_with_backend(disk)?)
-        }
-
-        fn command(choices: &mut Stream) -> Bytes {
-            Counters::command(choices)
-        }
-    }
-    rivven_sim::storage::database_suite::survives_failed_syncs::<Rig>(1);
-}
-
 /// The suite on real files, where it kills a child process.
 #[cfg(test)]
 mod on_files {

@@ -7,6 +7,7 @@ mod cli;
 mod conformance;
 mod determinism;
 mod exhaustive;
+mod failed_sync;
 mod forgetful_store;
 mod fuzz;
 mod gate;
