@@ -41,14 +41,9 @@ pub(super) fn check<T: Replicated>(
     }
     if let Some(original) = original
         && content.is_some_and(|content| content == digest::of_value(&original))
+        && bytes_may_differ(version, original, &decoded, snapshot, &again)?
     {
-        // Unless an order or a random value explains the other bytes, they come from a field that serde skips.
-        let has_same_order =
-            codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(&decoded, &bytes));
-        drop(original);
-        if !has_same_order || T::load(version, snapshot)?.save(version) != again {
-            return Ok(verified);
-        }
+        return Ok(verified);
     }
     drop(decoded);
     if hash_of_histogram(&again) == hash_of_histogram(snapshot)
@@ -65,6 +60,30 @@ pub(super) fn check<T: Replicated>(
         again.len(),
         snapshot.len()
     )))
+}
+
+/// Returns whether two states with equal fields may have encodings, `snapshot` and `again`, that consist of other bytes.
+///
+/// A timestamp explains that, and so does a checksum over another order. Otherwise `load` has lost a field that serde skips.
+fn bytes_may_differ<T: Replicated>(
+    version: u16,
+    original: T,
+    decoded: &T,
+    snapshot: &[u8],
+    again: &[u8],
+) -> Result<bool, RestoreError> {
+    if original.save(version) != snapshot {
+        return Ok(true);
+    }
+    let has_same_order =
+        codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(decoded, &bytes));
+    drop(original);
+    let control = T::load(version, snapshot)?.save(version);
+    Ok(if control == again {
+        !has_same_order
+    } else {
+        hash_of_histogram(&control) != hash_of_histogram(again)
+    })
 }
 
 /// Returns whether two snapshots load to the same fields, apart from the order within collections.

@@ -15,7 +15,9 @@ impl<S: StateMachine> Node<S> {
             let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
             self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
             self.report_damage();
-            self.report_command_limit();
+            if self.accepts_only_deletions() {
+                self.report_command_limit();
+            }
         }
     }
 
@@ -24,11 +26,11 @@ impl<S: StateMachine> Node<S> {
         let Node { cx, state, .. } = self;
         let limit =
             state.snapshots.command_limit().into_iter().chain(cx.database.resources.command_limit).min();
-        if let Some((limit, leader)) = limit.zip(cx.leader())
+        if let Some(leader) = cx.leader()
             && !cx.leads()
             && cx.can_send()
         {
-            cx.send_to(leader, PeerMessage::CommandLimit(limit));
+            cx.send_to(leader, PeerMessage::CommandLimit(limit.unwrap_or(u64::MAX)));
         }
     }
 

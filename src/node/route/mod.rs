@@ -295,10 +295,7 @@ impl<S: StateMachine> Node<S> {
                 self.take_join_step(from, listing, life, proves)
             }
             PeerMessage::Notice { to, token, notice } if is_to_us(cx, to, token) => {
-                if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
-                    state.other_clusters.note_refused_member(cx, from);
-                }
-                state.join.handle_notice(cx, from, notice);
+                self.handle_notice(from, notice)
             }
             PeerMessage::Beat(beat) => self.handle_heartbeat(from, *beat),
             PeerMessage::Damaged(partitions) => state.control.note_damage(cx, from, partitions),
@@ -356,6 +353,14 @@ impl<S: StateMachine> Node<S> {
             PeerMessage::ClusterAge { time, .. } => state.other_clusters.hear_time(cx, from, time),
             PeerMessage::EqualAges => state.other_clusters.hear_tie(cx, from),
         }
+    }
+
+    fn handle_notice(&mut self, from: NodeId, notice: Notice) {
+        let Node { cx, state, .. } = self;
+        if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
+            state.other_clusters.note_refused_member(cx, from);
+        }
+        state.join.handle_notice(cx, from, notice);
     }
 
     fn handle_repair_message(&mut self, from: NodeId, message: RepairMessage) {

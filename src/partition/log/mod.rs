@@ -142,7 +142,7 @@ pub struct Logs<T> {
     all: BTreeMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
-    /// Bytes that Raft entries may take, if the store knows that.
+    /// Bytes that Raft entries may take on a full disk, if the store knows that.
     #[serde(skip)]
     pub(crate) room_for_entries: Option<u64>,
     /// Summaries that stand for the batches, if the disk does not list them.

@@ -119,7 +119,7 @@ impl Replica {
         };
         self.stats.led += 1;
         self.epochs.begin(epoch, self.log.end);
-        self.role = Role::Leader(Leader::new(epoch, self.log.offsets(), now, waiting));
+        self.role = Role::Leader(Box::new(Leader::new(epoch, self.log.offsets(), now, waiting)));
     }
 
     /// Appends a producer's records to the log.

@@ -263,7 +263,7 @@ impl Hash for Replica {
 
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 enum Role {
-    Leader(Leader),
+    Leader(Box<Leader>),
     Follower {
         leader: NodeId,
         epoch: LeaderEpoch,

@@ -275,7 +275,9 @@ impl<F: Folder> SegmentStorage<F> {
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
         let mut logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
-        logs.room_for_entries = storage.room_for_entries();
+        if missing.is_some() || lacks_snapshot {
+            logs.room_for_entries = storage.room_for_entries();
+        }
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
     }

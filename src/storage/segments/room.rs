@@ -183,8 +183,12 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
-        let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
-        let room = segments.saturating_mul(self.segment_bytes)
+        let obsolete =
+            self.snapshots.obsolete_bytes(self.state.snapshot.as_ref().map(|mark| mark.at)).ok()?;
+        let free = self.folder.free_bytes()?.saturating_add(obsolete);
+        let segments = to_u64(self.spares.count()) + free / self.segment_bytes;
+        let room = segments
+            .saturating_mul(self.segment_bytes)
             .saturating_add(self.current.length.saturating_sub(self.current.end));
         Some(room.saturating_sub(self.segment_bytes / 1024))
     }

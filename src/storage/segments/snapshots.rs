@@ -138,6 +138,14 @@ impl<F: Folder> SnapshotFiles<F> {
         Ok(self.folder.list()?.iter().any(|name| name == NO_ROOM))
     }
 
+    /// Returns the size of the snapshots other than the `current` one. The next save deletes them first.
+    pub(super) fn obsolete_bytes(&self, current: Option<Position>) -> io::Result<u64> {
+        let current = current.map(name);
+        let mut files = self.folder.list()?;
+        files.retain(|file| file.starts_with("snapshot-") && Some(file) != current.as_ref());
+        files.iter().map(|file| self.folder.open(file)?.length()).sum()
+    }
+
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let failed = match self.write(snapshot) {

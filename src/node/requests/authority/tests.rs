@@ -313,14 +313,15 @@ fn every_request_against_every_caller() {
     }
 }
 
+// Columns of the messages: stranger, member, removed node, and a stranger whose name is revoked.
+const ALWAYS: [bool; 4] = [true, true, true, true];
+const UNLESS_REVOKED: [bool; 4] = [true, true, true, false];
+const UNLESS_REMOVED: [bool; 4] = [true, true, false, false];
+const OF_MEMBERS: [bool; 4] = [false, true, false, false];
+
 #[test]
 #[rustfmt::skip]
 fn every_message_against_every_node() {
-    // Columns: stranger, member, removed node, and a stranger whose name is revoked.
-    const ALWAYS: [bool; 4] = [true, true, true, true];
-    const UNLESS_REVOKED: [bool; 4] = [true, true, true, false];
-    const UNLESS_REMOVED: [bool; 4] = [true, true, false, false];
-    const OF_MEMBERS: [bool; 4] = [false, true, false, false];
     let Fixture { mut cluster, partition, .. } = Fixture::new();
     let revoked: Principal = Caller::Node(id(STRANGER + 1)).into();
     cluster.ask(LEADER, Caller::Operator, NodeRequest::ChangePolicy(access::Change::Revoke(Revocation::Name(revoked))).into());
