@@ -129,3 +129,25 @@ fn tombstones_are_removed_with_their_topic() {
     world.run();
     assert!(world.hosts.values().all(|host| host.disk.iter().count() == 0));
 }
+
+/// Otherwise frequent deletions would overtake each of its fetches.
+#[test]
+fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
+    let mut world = World::new(1, Settings::default());
+    for host in world.hosts.values_mut() {
+        host.replicas.note_cluster(Some(ClusterId::new(1)));
+    }
+    world.crash(3);
+    for value in ["deleted", "kept"] {
+        world.produce(1, 0, &[value]);
+        world.sleep(1000);
+    }
+    assert!(matches!(world.delete(1, 1), Some(Ok(_))));
+    world.restart(3);
+    let partition = world.partition(0);
+    while world.hosts[&id(3)].replicas.replica(partition).unwrap().log().end < Offset::new(2) {
+        let followers = world.hosts[&id(1)].replicas.replica(partition).unwrap().followers();
+        assert!(!followers.contains(&(id(3), Offset::new(1))));
+        assert!(world.step(), "the follower catches up");
+    }
+}
