@@ -143,6 +143,7 @@ fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
         world.sleep(1000);
     }
     assert!(matches!(world.delete(1, 1), Some(Ok(_))));
+    world.features = exchange::EXCHANGES;
     world.restart(3);
     let partition = world.partition(0);
     while world.hosts[&id(3)].replicas.replica(partition).unwrap().log().end < Offset::new(2) {

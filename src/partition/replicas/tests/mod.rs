@@ -42,6 +42,8 @@ struct Host {
 
 /// The world, in which nothing is lost unless a test says so.
 struct World {
+    /// Feature level with which a node registers.
+    features: u16,
     now: Instant,
     metadata: Metadata,
     index: LogIndex,
@@ -68,6 +70,7 @@ impl World {
             boot: 1,
         };
         let mut world = World {
+            features: 1,
             now: Instant::from_nanos(0),
             metadata: Metadata::default(),
             index: LogIndex::new(1),
@@ -123,6 +126,7 @@ impl World {
         let known = self.metadata.node(id(node)).map(|record| record.epoch);
         let registration = Registration {
             known,
+            features: self.features,
             ..Registration::new(
                 id(node),
                 Token::new(1),
