@@ -8,7 +8,8 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::raft::{BIRTH, Membership, Snapshot};
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::raft::{BIRTH, Entry, Membership, Position, Snapshot};
 use rivven_cluster::time::WallSeconds;
 use rivven_sim::storage::block_device::Device;
 use rivven_sim::storage::folder::SimFolder;
@@ -150,4 +151,45 @@ fn store_reports_once_that_there_is_room_for_a_snapshot_that_failed() {
     assert!(store.save(&Snapshot { at: BIRTH, membership, state }).is_err());
     disk.set_disk_faults(sound);
     assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
+}
+
+/// Appends Raft entries until a write fails. Returns the bytes of their commands.
+fn fill(store: &mut SegmentStorage<SimFolder>, last: &mut Position) -> u64 {
+    let mut bytes = 0;
+    loop {
+        let at = Position { index: last.index.next(), ..*last };
+        let entries = vec![Entry::of_command(at, vec![7; 400].into())];
+        if store.write(&WriteBatch { entries, ..WriteBatch::default() }).is_err() {
+            return bytes;
+        }
+        *last = at;
+        bytes += 400;
+    }
+}
+
+#[test]
+fn raft_entries_leave_room_for_a_start_and_its_deletions() {
+    const SEGMENT_BYTES: u64 = 64 * 1024;
+    let cases =
+        [(1, 0, SEGMENT_BYTES / 32), (4, 0, SEGMENT_BYTES / 32), (4, SEGMENT_BYTES, SEGMENT_BYTES / 2)];
+    for (segments, obsolete_bytes, room) in cases {
+        let disk = Device::default();
+        disk.set_capacity(segments * SEGMENT_BYTES + 1000);
+        let open = || SegmentStorage::open_sized(disk.files().attach(), &owner(), 1, SEGMENT_BYTES).unwrap();
+        let mut store = open();
+        let mut last = BIRTH;
+        for length in [obsolete_bytes, 10] {
+            last.index = last.index.next();
+            let membership = Membership::of_voters(NodeId::new(1));
+            let snapshot = Some(Snapshot { at: last, membership, state: vec![7; to_usize(length)].into() });
+            store.write(&WriteBatch { snapshot, ..WriteBatch::default() }).unwrap();
+        }
+        fill(&mut store, &mut last);
+        drop(store);
+
+        let mut store = open();
+        assert!(store.recover().unwrap().logs.room().missing.is_some(), "{segments} segments");
+        let written = fill(&mut store, &mut last);
+        assert!(written >= room, "{written} bytes with {segments} segments");
+    }
 }

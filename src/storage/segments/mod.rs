@@ -325,6 +325,10 @@ impl<F: Folder> SegmentStorage<F> {
         self.encode(&record);
         let before_payloads = self.buffer.len();
         writing.put(&mut self.buffer);
+        let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
+        if !batch.entries.is_empty() && !is_compacted {
+            self.keep_margin()?;
+        }
         let is_begun = self.make_room()?;
         if has_seal {
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
@@ -342,7 +346,6 @@ impl<F: Folder> SegmentStorage<F> {
         if let Record::Batch(change) = &record {
             self.state.note(change);
         }
-        let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
         if is_compacted {
             let place = self.state.snapshot.as_ref().map(|mark| mark.at);
             lock(&self.named).current = place;

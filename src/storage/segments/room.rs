@@ -14,7 +14,7 @@ use std::io;
 
 use super::index::Index;
 use super::record::record_bytes;
-use super::spares::{Creation, RESERVE, is_full, segment_name};
+use super::spares::{Creation, FULL, RESERVE, is_full, segment_name};
 use super::{SegmentStorage, gap};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
@@ -29,6 +29,8 @@ const SLACK: u64 = 2;
 const WASTE_SHARE: u64 = 16;
 /// Maximum number of segments that are released at a time, because the next write batch waits for it.
 const RELEASED_AT_A_TIME: usize = 8;
+/// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
+const MARGIN_SHARE: u64 = 16;
 /// Room for a record without any changes, in bytes. It takes less.
 const CONFIRMATION_BYTES: u64 = 64;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
@@ -120,6 +122,32 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(())
     }
 
+    /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
+    ///
+    /// After a start on a full disk, the margin is free for use, because the node rations it.
+    pub(super) fn keep_margin(&mut self) -> io::Result<()> {
+        let is_rationed = self.awaits_room && self.compacted_in == self.current.segment.number;
+        let left = self.left_in_segment().checked_sub(to_u64(self.buffer.len()));
+        if is_rationed || left.is_none_or(|left| left >= self.margin()) {
+            return Ok(());
+        }
+        if self.spares.count() == 0 {
+            self.restock(0)?;
+        }
+        match self.spares.count() {
+            0 => Err(io::Error::new(io::ErrorKind::StorageFull, FULL)),
+            _ => Ok(()),
+        }
+    }
+
+    fn margin(&self) -> u64 {
+        self.segment_bytes / MARGIN_SHARE
+    }
+
+    fn left_in_segment(&self) -> u64 {
+        self.current.length.saturating_sub(self.current.end)
+    }
+
     /// Returns whether batches of these lengths can be written without the reserve.
     pub(super) fn has_room_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
         let needed = record_bytes(lengths.map(|length| length + RECORD_BYTES_MAX).sum());
@@ -160,9 +188,9 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Returns how many bytes have to be deleted before there is room for records, or `None` if there is room.
     ///
-    /// A log that is still in its first segment has room.
+    /// A log with only one segment has room until that is nearly full.
     pub(super) fn missing_room(&mut self) -> io::Result<Option<u64>> {
-        if self.full.is_empty() {
+        if self.full.is_empty() && self.left_in_segment() > 2 * self.margin() {
             return Ok(None);
         }
         let has_room = match self.restock(0) {
@@ -176,6 +204,7 @@ impl<F: Folder> SegmentStorage<F> {
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.awaits_room = true;
+        self.snapshots.remove_obsolete()?;
         let files = to_u64(RESERVE + 2 - self.spares.count().min(RESERVE));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
@@ -183,14 +212,9 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
-        let obsolete =
-            self.snapshots.obsolete_bytes(self.state.snapshot.as_ref().map(|mark| mark.at)).ok()?;
-        let free = self.folder.free_bytes()?.saturating_add(obsolete);
-        let segments = to_u64(self.spares.count()) + free / self.segment_bytes;
-        let room = segments
-            .saturating_mul(self.segment_bytes)
-            .saturating_add(self.current.length.saturating_sub(self.current.end));
-        Some(room.saturating_sub(self.segment_bytes / 1024))
+        let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
+        let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.left_in_segment());
+        Some(room.saturating_sub(if segments > 0 { self.margin() } else { self.segment_bytes / 1024 }))
     }
 
     /// Checks whether a disk that was full at the start has room for several segments now, or else for the last snapshot that failed.

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::spares::{PIECE_BYTES, Spares, is_full};
+use super::spares::{FULL, PIECE_BYTES, Spares, is_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
@@ -30,9 +30,6 @@ const UNFINISHED: &str = "snapshot.new";
 
 /// Name of an empty file that says that there was no room for the last snapshot. The next snapshot removes it.
 const NO_ROOM: &str = "snapshot.full";
-
-/// Advice when there is no room for a snapshot.
-const FULL: &str = "the disk is full: free some space, or restart the node and delete keys or topics";
 
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles<F> {
@@ -138,12 +135,9 @@ impl<F: Folder> SnapshotFiles<F> {
         Ok(self.folder.list()?.iter().any(|name| name == NO_ROOM))
     }
 
-    /// Returns the size of the snapshots other than the `current` one. The next save deletes them first.
-    pub(super) fn obsolete_bytes(&self, current: Option<Position>) -> io::Result<u64> {
-        let current = current.map(name);
-        let mut files = self.folder.list()?;
-        files.retain(|file| file.starts_with("snapshot-") && Some(file) != current.as_ref());
-        files.iter().map(|file| self.folder.open(file)?.length()).sum()
+    /// Removes the complete snapshots other than the current one, which otherwise stay until the next save.
+    pub(super) fn remove_obsolete(&self) -> io::Result<()> {
+        self.remove_others("snapshot-")
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
@@ -157,7 +151,7 @@ impl<F: Folder> SnapshotFiles<F> {
             // segments.
             if !self.spares.give_up_one(&self.folder).map_err(|error| self.failed(&error))? {
                 // The space of the unfinished file is free again, so there is room for an empty one.
-                self.forget_others().map_err(|error| self.failed(&error))?;
+                self.remove_others("snapshot").map_err(|error| self.failed(&error))?;
                 lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
                 self.folder.create(NO_ROOM).map_err(|error| self.failed(&error))?;
                 return Err(StorageError::Failed {
@@ -169,7 +163,7 @@ impl<F: Folder> SnapshotFiles<F> {
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.forget_others()?;
+        self.remove_others("snapshot")?;
         let mut file = self.folder.create(UNFINISHED)?;
         file.write(0, &header(&snapshot.state))?;
         let mut offset = to_u64(HEADER_BYTES);
@@ -189,11 +183,11 @@ impl<F: Folder> SnapshotFiles<F> {
         Ok(())
     }
 
-    /// Removes all snapshots except the current one.
-    fn forget_others(&self) -> io::Result<()> {
+    /// Removes all files with this prefix, except the current snapshot.
+    fn remove_others(&self, prefix: &str) -> io::Result<()> {
         let kept = lock(&self.named).current.map(name);
         for other in self.folder.list()? {
-            if other.starts_with("snapshot") && Some(&other) != kept.as_ref() {
+            if other.starts_with(prefix) && Some(&other) != kept.as_ref() {
                 self.folder.remove(&other)?;
             }
         }

@@ -17,6 +17,10 @@ const SPARES_MAX: usize = 6;
 /// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
 /// bytes at most.
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
+/// Advice when there is no room for a snapshot or for Raft entries.
+pub(super) const FULL: &str =
+    "the disk is full: free some space, or restart the node and delete keys or topics";
+
 /// When a file of zeros is created.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Creation {
