@@ -64,7 +64,7 @@ pub(super) enum Extension {
         listing: Listing,
     },
     EqualAges,
-    CommandLimit(u64),
+    CommandLimit(Option<u64>),
     HashPoll(HashPoll),
 }
 

@@ -9,11 +9,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::envelope::{self, Tagged};
+use super::extension::Extension;
 use super::said::{Playback, Tap};
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::stored::{Report, Round};
-use crate::application::state_machine::{Rules, catch_panic};
+use crate::application::state_machine::{Hashes, Rules, catch_panic};
 use crate::base::codec;
 use crate::base::id::{
     BootId, ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId, Term, Token,
@@ -26,7 +27,7 @@ use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
 use crate::node::protocol::message::{
-    Introduction, PeerMessage, Probe, RepairMessage, RepairRequest, StateMessage,
+    HashPoll, Introduction, PeerMessage, Probe, RepairMessage, RepairRequest, StateMessage,
 };
 use crate::node::protocol::request::{Direction, NodeReply, NodeRequest, RemoteRequest, Submitted};
 use crate::node::protocol::{Incoming, LocalInput, Reader, StoreResult};
@@ -241,6 +242,20 @@ fn messages_keep_their_bytes() {
         assert_eq!(message::decode(id(2), released), sent);
     }
     golden.finish();
+}
+
+#[test]
+fn extensions_of_level_7_keep_their_bytes() {
+    let hashes = vec![(INDEX, Hashes { answers: None, state: Some(9) })];
+    let poll = HashPoll { versions: (1, 2), hashes, is_outvoted: true, is_reply: false };
+    for (extension, bytes) in [
+        (Extension::CommandLimit(None), &[6, 0, 71, 0][..]),
+        (Extension::CommandLimit(Some(32)), &[6, 0, 71, 1, 32]),
+        (Extension::HashPoll(poll), &[6, 0, 72, 1, 2, 1, 7, 0, 1, 9, 1, 0]),
+    ] {
+        assert_eq!(extension.encode(), bytes);
+        assert_eq!(Extension::decode(bytes), Some(extension));
+    }
 }
 
 #[test]

@@ -64,10 +64,13 @@ impl Context {
         reported.map(|(_, limit)| *limit).chain(self.database.resources.command_limit).min()
     }
 
-    pub(in crate::node) fn note_command_limit(&mut self, node: NodeId, limit: u64) {
-        if self.reports.latest.contains_key(&node) {
-            self.reports.command_limits.insert(node, limit);
-        }
+    pub(in crate::node) fn note_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
+        match limit {
+            Some(limit) if self.reports.latest.contains_key(&node) => {
+                self.reports.command_limits.insert(node, limit)
+            }
+            _ => self.reports.command_limits.remove(&node),
+        };
     }
 
     /// Notes that a member has asked for a piece of the state.

@@ -82,8 +82,8 @@ pub(crate) enum PeerMessage {
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
-    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has room for.
-    CommandLimit(u64),
+    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has room for, if limited.
+    CommandLimit(Option<u64>),
     HashPoll(HashPoll),
     /// Tells a follower that this node leads an older cluster of the same name.
     OlderCluster {

@@ -30,7 +30,7 @@ impl<S: StateMachine> Node<S> {
             && !cx.leads()
             && cx.can_send()
         {
-            cx.send_to(leader, PeerMessage::CommandLimit(limit.unwrap_or(u64::MAX)));
+            cx.send_to(leader, PeerMessage::CommandLimit(limit));
         }
     }
 

@@ -372,7 +372,7 @@ fn every_message_against_every_node() {
         PeerMessage::Introduction(_) => PeerMessage::Introduction(introduction), UNLESS_REMOVED;
         PeerMessage::Behind => PeerMessage::Behind, UNLESS_REMOVED;
         PeerMessage::Fitness(_) => PeerMessage::Fitness(Default::default()), UNLESS_REMOVED;
-        PeerMessage::CommandLimit(_) => PeerMessage::CommandLimit(0), UNLESS_REMOVED;
+        PeerMessage::CommandLimit(_) => PeerMessage::CommandLimit(None), UNLESS_REMOVED;
         PeerMessage::HashPoll(_) => PeerMessage::HashPoll(Default::default()), OF_MEMBERS;
         PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
