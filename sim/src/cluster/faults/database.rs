@@ -36,6 +36,7 @@ pub fn add_database(
         transfer_rate: *pick(stream, &[20_000, 1 << 30]),
         capacity: CAPACITY,
         fills: false,
+        hides_growth: false,
         burst_at: 0,
         copies_file: false,
     });
@@ -86,6 +87,7 @@ pub fn add_scarcity(
     }
     if limits.fills {
         limits.capacity = SMALL_CAPACITY;
+        limits.hides_growth = stream.chance(1, 2);
         shape.snapshot_part_bytes = 16 * 1024;
     }
     shape.on_disk = Some(limits);

@@ -33,6 +33,9 @@ pub struct OnDisk {
     /// Whether clients fill that disk.
     #[serde(default)]
     pub fills: bool,
+    /// Whether they do so with commands for which `grows` wrongly returns `false`.
+    #[serde(default)]
+    pub hides_growth: bool,
     /// Time at which clients begin a burst of commands for the database, in milliseconds, or 0.
     #[serde(default)]
     pub burst_at: u64,

@@ -8,7 +8,7 @@ use rivven_cluster::kv::own_command;
 use rivven_cluster::node::{Caller, Rejection};
 use tokio::time::Instant;
 
-use super::default_app::{DISCARD, HOARD};
+use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
 use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
@@ -22,10 +22,11 @@ const DELETIONS_MAX: u32 = 8;
 const BURST: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion makes room again.
-pub(super) async fn fill_disks(actor: Actor) {
+pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
+    let command = if hides_growth { HIDDEN_HOARD } else { HOARD };
     let client = actor.open(Caller::Client);
     while actor.phase() == Phase::Faults {
-        if is_full(&actor, &client).await {
+        if is_full(&actor, &client, command).await {
             actor.reach(Mark::DatabaseFull);
             actor.pause(300, 1500).await;
             if actor.one_in(COUNT) {
@@ -35,7 +36,7 @@ pub(super) async fn fill_disks(actor: Actor) {
         actor.pause(1, 10).await;
     }
     for _ in 0..WRITES_MAX {
-        if actor.is_over() || is_full(&actor, &client).await {
+        if actor.is_over() || is_full(&actor, &client, command).await {
             break;
         }
     }
@@ -43,7 +44,7 @@ pub(super) async fn fill_disks(actor: Actor) {
     for _ in 0..DELETIONS_MAX {
         is_decided |= discard(&actor, &client).await;
         actor.pause(1000, 1200).await;
-        if !is_full(&actor, &client).await {
+        if !is_full(&actor, &client, command).await {
             return;
         }
     }
@@ -66,9 +67,9 @@ pub(super) async fn send_burst(actor: Actor, at: u64) {
     }
 }
 
-async fn is_full(actor: &Actor, client: &Client) -> bool {
+async fn is_full(actor: &Actor, client: &Client, command: &[u8]) -> bool {
     let write = async {
-        match client.propose(own_command(HOARD)).await {
+        match client.propose(own_command(command)).await {
             Err(ClientError::Rejected(Rejection::DiskFull)) => Ok(true),
             other => other.map(|_| false),
         }

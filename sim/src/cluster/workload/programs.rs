@@ -75,8 +75,9 @@ impl Programs {
             all.push(Box::pin(monitor::open_long_session(actor())));
         }
         if app.has_hoarders() {
+            let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
             for _ in 0..hoarder::COUNT {
-                all.push(Box::pin(hoarder::fill_disks(actor())));
+                all.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
             }
         }
         if let Some(at) = app.burst_at() {

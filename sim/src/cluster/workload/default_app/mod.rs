@@ -18,7 +18,7 @@ use rivven_cluster::wire::codec;
 
 pub use self::binary::{Binary, Impostor};
 use self::on_disk::LedgerOnDisk;
-pub(super) use self::on_disk::{DISCARD, HOARD};
+pub(super) use self::on_disk::{DISCARD, HIDDEN_HOARD, HOARD};
 use super::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 use super::ledger::{self, Ledger};
 use crate::cluster::scenario::conditions::{OnDisk, Program};

@@ -34,6 +34,8 @@ const ROW_BYTES: usize = 16;
 /// The commands that add a large row, and that delete all such rows. The ledger in memory ignores them.
 pub(in crate::cluster::workload) const HOARD: &[u8] = b"hoard";
 pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
+/// Like `HOARD`, but `grows` overlooks it, as its default would.
+pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
 /// First byte of the key of such a row, and the length of its value.
 const HOARDED: &[u8] = &[0xff];
 const HOARDED_BYTES: usize = 16_000;
@@ -122,7 +124,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
-        if command == HOARD {
+        if command == HOARD || command == HIDDEN_HOARD {
             self.insert(&[HOARDED, &context.index.value().to_be_bytes()].concat(), &[1; HOARDED_BYTES])?;
         } else if command == DISCARD {
             self.transaction()?.open_table(ROWS)?.retain_in(HOARDED.., |_, _| false)?;
