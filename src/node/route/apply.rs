@@ -41,7 +41,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         self.note_progress(before);
-        self.state.snapshots.forget_refusal();
+        self.state.snapshots.note_applied(self.cx.applied);
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
         raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));

@@ -51,9 +51,9 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
         let Node { cx, state, .. } = self;
         let excessive = excessive_length(cx, &state.join, &state.snapshots, from, &message);
-        if let Some(bytes) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
+        if let Some((index, bytes)) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
             let limit = cx.config.limits.snapshot_state_bytes_max;
-            state.snapshots.refuse(cx.now, NotReady::SnapshotTooLarge { bytes, limit });
+            state.snapshots.refuse(cx.now, index, NotReady::SnapshotTooLarge { bytes, limit });
             cx.event(Event::SnapshotTooLarge { bytes, limit });
         }
         state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
@@ -216,7 +216,7 @@ impl<S: StateMachine> Node<S> {
                 }
             }
             Err(Unrestored::Error(error)) => {
-                self.state.snapshots.refuse(self.cx.now, NotReady::SnapshotUnreadable);
+                self.state.snapshots.refuse(self.cx.now, snapshot.at.index, NotReady::SnapshotUnreadable);
                 self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
             Err(Unrestored::Panic(panic)) => {

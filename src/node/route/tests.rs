@@ -156,6 +156,23 @@ fn snapshot_that_waits_behind_an_unreadable_one_is_dropped() {
 }
 
 #[test]
+fn unreadable_snapshot_is_forgotten_only_when_the_log_reaches_it() {
+    let mut node = receiving("unreadable".into());
+    node.handle(node.cx.now, Input::SnapshotSaved);
+    settle(&mut node);
+    let mut previous = BIRTH;
+    while previous.index < LogIndex::new(20) {
+        assert_eq!(node.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
+        let at = Position { index: previous.index.next(), term: Term::new(3) };
+        let entries = vec![Entry::of_command(at, Bytes::new())];
+        hear(&mut node, 3, Body::Append { previous, entries, commit: at.index });
+        settle(&mut node);
+        previous = at;
+    }
+    assert_eq!(node.state.snapshots.refusal(), None);
+}
+
+#[test]
 fn leader_builds_a_snapshot_for_a_member_that_the_latest_one_does_not_list() {
     let requests: [fn(&mut Node<KeyValue>); 2] = [
         |node| node.route_raft(raft::Output::SendSnapshot { to: id(2) }),

@@ -102,6 +102,7 @@ pub(super) struct Snapshots {
 /// A snapshot that could not be used. The next one is likely to fail, too, and costs as much.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Refused {
+    index: LogIndex,
     reason: NotReady,
     /// Time before which the node accepts no snapshot.
     until: Instant,
@@ -195,10 +196,10 @@ impl Snapshots {
     }
 
     /// Notes that a snapshot of the leader could not be used, and accepts none for a while.
-    pub(super) fn refuse(&mut self, now: Instant, reason: NotReady) {
+    pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
         let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.pause);
         let pause = (before * 2).clamp(REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
-        self.refused = Some(Refused { reason, until: now + pause, pause });
+        self.refused = Some(Refused { index, reason, until: now + pause, pause });
     }
 
     pub(super) fn refuses(&self, now: Instant) -> bool {
@@ -210,9 +211,9 @@ impl Snapshots {
         self.refused.as_ref().map(|refused| refused.reason.clone())
     }
 
-    /// Notes that the node has advanced without that snapshot, or with another one.
-    pub(super) fn forget_refusal(&mut self) {
-        self.refused = None;
+    /// Forgets that snapshot once the log has brought the node as far.
+    pub(super) fn note_applied(&mut self, applied: LogIndex) {
+        self.refused.take_if(|refused| refused.index <= applied);
     }
 
     /// Returns whether enough was applied since the last snapshot, or a later one is needed at once.
@@ -366,7 +367,7 @@ impl Snapshots {
     pub(super) fn note_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
         self.task = Some(SnapshotTask::Recording);
         cx.stats.snapshots_installed += 1;
-        self.forget_refusal();
+        self.refused = None;
         replace_latest(cx, snapshot);
     }
 }

@@ -461,17 +461,18 @@ fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
     }
 }
 
-/// Returns the length of the snapshot in a message, if this node needs it but it is above the limit.
+/// Returns the index and the length of the snapshot in a message, if this node needs it but it is above the limit.
 pub(in crate::node) fn excessive_length(
     cx: &Context,
     join: &JoinState,
     snapshots: &Snapshots,
     from: NodeId,
     message: &SnapshotMessage,
-) -> Option<u64> {
+) -> Option<(LogIndex, u64)> {
     let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
     let is_excessive = meta.length > cx.config.limits.snapshot_state_bytes_max;
-    (is_excessive && admit_snapshot(cx, join, snapshots, from, meta).is_ok()).then_some(meta.length)
+    (is_excessive && admit_snapshot(cx, join, snapshots, from, meta).is_ok())
+        .then_some((meta.at.index, meta.length))
 }
 
 /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
