@@ -158,7 +158,7 @@ fn fill(store: &mut SegmentStorage<SimFolder>, last: &mut Position) -> u64 {
     let mut bytes = 0;
     loop {
         let at = Position { index: last.index.next(), ..*last };
-        let entries = vec![Entry::of_command(at, vec![7; 400].into())];
+        let entries = vec![Entry::of_command(at, vec![7; 400])];
         if store.write(&WriteBatch { entries, ..WriteBatch::default() }).is_err() {
             return bytes;
         }

@@ -27,7 +27,7 @@ fn small_inserts_stop_before_deletions_and_those_before_the_space_is_gone() {
         let mut nodes = Nodes::with_directories(0);
         let full = if is_leader_full { vec![1, 2, 3] } else { nodes.followers().to_vec() };
         // What another user of the disk has taken does not count against the commands.
-        let mut free = RESERVE / 3;
+        let mut free = RESERVE / 2;
         for node in &full {
             nodes.set_free(*node, free);
         }

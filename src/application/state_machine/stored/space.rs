@@ -8,6 +8,7 @@
 //! | 2 | drops readers early, and stores no copy beside its database |
 //! | 1 | reports that the disk is full, so that the leader rejects commands that grow the state |
 //! | 1/2 | deletes its ballast, a file of that size |
+//! | 7/16 | accepts only short commands, even after a restart |
 //! | 1/4 | pauses a transfer to itself |
 //! | 1/8 | accepts no command; the space down to here is [rationed](crate::base::ration) |
 //!
@@ -29,6 +30,8 @@ const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 const BALLAST_BELOW: u64 = 256;
 /// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
 const HELD_BACK_MAX: u64 = 16;
+/// Slope of the limit on commands in the last space: bytes of length for each reserve that is left.
+const LENGTH_PER_RESERVE: u64 = 2048;
 
 /// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
 /// write-ahead log, and a share of the reserve, because even a short one can write many pages.
@@ -149,8 +152,15 @@ impl Space {
     }
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
+    ///
+    /// A restart renews the ration. The last space is therefore also guarded by a limit that depends on nothing else, so that
+    /// inserts leave some to shorter deletions however often the node restarts.
     pub(super) fn command_limit(&self) -> Option<u64> {
-        self.is_full.then(|| self.ration.command_limit())
+        let mut limit = self.ration.command_limit();
+        if self.room()? < self.reserve / 16 * 7 {
+            limit = limit.min(self.ration.left.saturating_mul(LENGTH_PER_RESERVE) / self.reserve);
+        }
+        self.is_full.then_some(limit)
     }
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.

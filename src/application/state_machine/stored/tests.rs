@@ -435,6 +435,18 @@ fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
 }
 
 #[test]
+fn restarts_do_not_let_inserts_take_the_space_of_shorter_deletions() {
+    let limit_after_start = |mib: u64| {
+        let mut space = super::space::Space::new();
+        space.directory = Some(Disk::with_free(mib << 20));
+        space.measure();
+        space.review();
+        space.command_limit().unwrap()
+    };
+    assert_eq!([32, 27, 16, 9, 8].map(limit_after_start), [1 << 20, 608, 256, 32, 0]);
+}
+
+#[test]
 fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
     for (is_last, missing_bytes) in [(false, Some(1)), (true, None)] {
         let stored = behind();
