@@ -13,8 +13,8 @@ use super::format::is_cbor_of;
 use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 
-/// Number of further loads that must agree before a reordering counts as a change of the value.
-const CONTROL_LOADS: usize = 32;
+/// Number of further loads or saves that must agree before a reordering counts as a change of the value.
+const CONTROL_SAMPLES: usize = 32;
 
 /// Describes a snapshot that survives a round trip. `original` is the state that it was made from.
 pub(super) fn check<T: Replicated>(
@@ -39,8 +39,10 @@ pub(super) fn check<T: Replicated>(
     if again == snapshot {
         return Ok(verified);
     }
+    let original =
+        original.filter(|original| content.is_some_and(|content| content == digest::of_value(original)));
+    let has_same_fields = original.is_some();
     if let Some(original) = original
-        && content.is_some_and(|content| content == digest::of_value(&original))
         && bytes_may_differ(version, original, &decoded, snapshot, &again)?
     {
         return Ok(verified);
@@ -49,6 +51,9 @@ pub(super) fn check<T: Replicated>(
     if hash_of_histogram(&again) == hash_of_histogram(snapshot)
         && load_alike::<T>(version, [snapshot, &again])?
     {
+        return Ok(verified);
+    }
+    if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
         return Ok(verified);
     }
     let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
@@ -86,6 +91,12 @@ fn bytes_may_differ<T: Replicated>(
     })
 }
 
+/// Returns whether `save` varies from call to call. Two calls can agree by chance, if each builds a small `HashMap`.
+fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
+    let first = state.save(version);
+    (0..CONTROL_SAMPLES).any(|_| state.save(version) != first)
+}
+
 /// Returns whether two snapshots load to the same fields, apart from the order within collections.
 ///
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
@@ -95,7 +106,7 @@ fn load_alike<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool
     let loaded = [load(snapshots[0])?, load(snapshots[1])?];
     let fields = loaded.iter().flat_map(Fields::keys);
     let mut different: Vec<_> = fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
-    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_LOADS) {
+    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_SAMPLES) {
         if different.is_empty() {
             break;
         }

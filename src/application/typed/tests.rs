@@ -1,6 +1,8 @@
 //! Tests of the typed adapter.
 
 use core::hash::BuildHasher as _;
+use core::sync::atomic::{AtomicU8, Ordering};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -286,6 +288,37 @@ fn round_trip_accepts_any_format_in_which_the_value_survives() {
     assert_ne!(verify(Sales { total: 1.into(), ..sales() }).unwrap().content, content);
     assert!(verify(Sales { is_rounded: true, ..sales() }).unwrap_err().0.contains("floats"));
     assert!(verify(Sales { forgotten: 1, rates: Rates::new(), ..sales() }).is_err());
+}
+
+/// A state whose header changes only now and then, like a checksum over a small `HashMap` that `save` builds.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct VaryingHeader {
+    #[serde(skip)]
+    saves: Arc<AtomicU8>,
+}
+
+impl Replicated for VaryingHeader {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, (): ()) {}
+
+    fn query(&self, (): ()) {}
+
+    fn save(&self, _version: u16) -> Vec<u8> {
+        vec![self.saves.fetch_add(1, Ordering::Relaxed) / 16]
+    }
+
+    fn load(_version: u16, _snapshot: &[u8]) -> Result<Self, RestoreError> {
+        Ok(VaryingHeader { saves: Arc::new(16.into()) })
+    }
+}
+
+#[test]
+fn round_trip_accepts_a_varying_encoding_that_repeats_by_chance() {
+    verify(VaryingHeader::default()).unwrap();
 }
 
 #[test]
