@@ -193,3 +193,38 @@ fn raft_entries_leave_room_for_a_start_and_its_deletions() {
         assert!(written >= room, "{written} bytes with {segments} segments");
     }
 }
+
+#[test]
+fn records_are_not_moved_into_the_room_of_a_start() {
+    const SEGMENT_BYTES: u64 = 64 * 1024;
+    let disk = Device::default();
+    disk.set_capacity(6 * SEGMENT_BYTES + 1000);
+    let open = || SegmentStorage::open_sized(disk.files().attach(), &owner(), 1, SEGMENT_BYTES).unwrap();
+    let snapshot_at =
+        |at| Snapshot { at, membership: Membership::of_voters(NodeId::new(1)), state: "state".into() };
+    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    let change = |what| WriteBatch { logs: vec![Change { partition, what }], ..WriteBatch::default() };
+    let mut store = open();
+    store.write(&WriteBatch { snapshot: Some(snapshot_at(BIRTH)), ..WriteBatch::default() }).unwrap();
+    let batch = Batch {
+        first: Offset::default(),
+        epoch: LeaderEpoch::new(1),
+        count: 1,
+        stamp: None,
+        time: WallSeconds::UNKNOWN,
+        records: records::OpaqueBatch::new(1, 1, vec![7; 50_000]).encode(),
+    };
+    store.write(&change(What::Append(batch))).unwrap();
+    let mut last = BIRTH;
+    fill(&mut store, &mut last);
+    drop(store);
+
+    let mut store = open();
+    store.save(&snapshot_at(last)).unwrap();
+    store.write(&WriteBatch { compact: Some(snapshot_at(last)), ..WriteBatch::default() }).unwrap();
+    assert_eq!(store.tidy(), Ok(false));
+    assert!(!store.regains_room());
+    store.write(&change(What::Remove)).unwrap();
+    while store.tidy().unwrap() {}
+    assert!(store.regains_room());
+}

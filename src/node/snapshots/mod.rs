@@ -87,7 +87,7 @@ pub(super) struct Snapshots {
     lacks_room: bool,
     /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
-    /// The room of the log at that time, until a snapshot or the operator frees some.
+    /// The room of the log at that time, until the disk is no longer full.
     ration: Option<Ration>,
     /// Length of the last state that had no room, in bytes.
     too_long: usize,
@@ -318,9 +318,8 @@ impl Snapshots {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
             let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            let has_room = recorded >= Some(self.full_at) && !replicas_lack_room;
-            self.lacks_room &= !has_room;
-            if recorded >= Some(self.full_at) {
+            if recorded >= Some(self.full_at) && !replicas_lack_room {
+                self.lacks_room = false;
                 self.ration = None;
             }
         }

@@ -240,12 +240,11 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
     let mut cluster = Cluster::form(vec![KeyValue::default()]);
     cluster.stop(1);
     let durable = &mut cluster.disk(1).durable;
-    durable.logs = durable.logs.clone().with_room(Room { lacks_snapshot: true, ..Room::default() });
+    durable.logs = durable.logs.clone().with_room(Room { missing: Some(1), ..Room::default() });
     durable.logs.room_for_entries = Some(ROOM);
     cluster.start(1, KeyValue::default()).unwrap();
-    // No snapshot frees the log meanwhile.
-    cluster.nodes.get_mut(&1).unwrap().state.snapshots.task = Some(SnapshotTask::Freeing);
     cluster.pass(Duration::from_secs(2));
+    assert!(cluster.nodes[&1].cx.stats.snapshots_built > 0, "a snapshot alone frees no segment");
     let mut used = 0;
     for length in [900, 100, 10] {
         let command = Transaction::new().then(Operation::delete(vec![b'k'; length]));

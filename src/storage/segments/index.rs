@@ -254,6 +254,10 @@ impl Index {
         self.live.contains_key(&segment)
     }
 
+    pub(super) fn live_bytes_in(&self, segment: u64) -> u64 {
+        self.live.get(&segment).map_or(0, |live| live.bytes)
+    }
+
     /// Returns the live bytes in the segments up to `last`, and in all segments.
     pub(super) fn live_bytes(&self, last: u64) -> (u64, u64) {
         let bytes = |(_, live): (&u64, &Live)| live.bytes;

@@ -135,6 +135,8 @@ pub struct SegmentStorage<F: Folder> {
     is_short: bool,
     /// Whether the disk was full at the start, and has not been found to have room since.
     awaits_room: bool,
+    /// Whether Raft entries may use the margin of the current segment, because the node has started there and rations it.
+    is_margin_rationed: bool,
     current: Current<F>,
     state: State,
     recovered: Option<Durable>,
@@ -256,6 +258,7 @@ impl<F: Folder> SegmentStorage<F> {
             compacted_in: found.current.segment.number,
             is_short: false,
             awaits_room: false,
+            is_margin_rationed: false,
             current: found.current,
             state: replay.state,
             recovered: None,
@@ -419,6 +422,7 @@ impl<F: Folder> SegmentStorage<F> {
             Current::start(&self.folder, segment, length, spare, self.current.serial, self.current.checksum)?;
         let before = core::mem::replace(&mut self.current, next);
         self.full.push_back(before.fill());
+        self.is_margin_rationed = false;
         self.heads_cache.begin(segment.number);
         self.current.put_state(&mut self.buffer)
     }

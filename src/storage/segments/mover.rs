@@ -30,7 +30,7 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
     pub(super) fn move_some(&mut self, writing: &mut LogWrites) -> io::Result<bool> {
-        if self.mover.is_idle() {
+        if !self.is_moving() {
             return Ok(false);
         }
         let (mut moved, mut bytes) = (LogWrites::default(), MOVED_AT_A_TIME);

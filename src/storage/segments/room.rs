@@ -123,12 +123,9 @@ impl<F: Folder> SegmentStorage<F> {
     }
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
-    ///
-    /// After a start on a full disk, the margin is free for use, because the node rations it.
     pub(super) fn keep_margin(&mut self) -> io::Result<()> {
-        let is_rationed = self.awaits_room && self.compacted_in == self.current.segment.number;
         let left = self.left_in_segment().checked_sub(to_u64(self.buffer.len()));
-        if is_rationed || left.is_none_or(|left| left >= self.margin()) {
+        if self.is_margin_rationed || left.is_none_or(|left| left >= self.margin()) {
             return Ok(());
         }
         if self.spares.count() == 0 {
@@ -138,6 +135,17 @@ impl<F: Folder> SegmentStorage<F> {
             0 => Err(io::Error::new(io::ErrorKind::StorageFull, FULL)),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether a segment is being emptied, and there is room to finish that. Until then, it only takes space.
+    pub(super) fn is_moving(&self) -> bool {
+        if self.mover.is_idle() {
+            return false;
+        }
+        let left = self.left_in_segment();
+        self.spares.count() > 0
+            || self.index.live_bytes_in(self.mover.segment) + self.margin().min(left / 2) <= left
+            || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
     }
 
     fn margin(&self) -> u64 {
@@ -190,7 +198,8 @@ impl<F: Folder> SegmentStorage<F> {
     ///
     /// A log with only one segment has room until that is nearly full.
     pub(super) fn missing_room(&mut self) -> io::Result<Option<u64>> {
-        if self.full.is_empty() && self.left_in_segment() > 2 * self.margin() {
+        let is_near_margin = self.left_in_segment() <= 2 * self.margin();
+        if self.full.is_empty() && !is_near_margin {
             return Ok(None);
         }
         let has_room = match self.restock(0) {
@@ -204,6 +213,7 @@ impl<F: Folder> SegmentStorage<F> {
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.awaits_room = true;
+        self.is_margin_rationed = is_near_margin;
         self.snapshots.remove_obsolete()?;
         let files = to_u64(RESERVE + 2 - self.spares.count().min(RESERVE));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
@@ -214,13 +224,17 @@ impl<F: Folder> SegmentStorage<F> {
     pub(super) fn room_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
         let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.left_in_segment());
-        Some(room.saturating_sub(if segments > 0 { self.margin() } else { self.segment_bytes / 1024 }))
+        let kept =
+            if segments == 0 && self.is_margin_rationed { self.segment_bytes / 1024 } else { self.margin() };
+        Some(room.saturating_sub(kept))
     }
 
     /// Checks whether a disk that was full at the start has room for several segments now, or else for the last snapshot that failed.
+    ///
+    /// If all earlier segments are released, nothing more can be freed, and room for the next one is enough.
     pub(super) fn has_room_again(&mut self) -> bool {
         let has_room = if self.awaits_room {
-            self.restock(RESERVE).unwrap_or(false)
+            self.restock(if self.full.is_empty() { 0 } else { RESERVE }).unwrap_or(false)
         } else {
             let reserve = to_u64(RESERVE) * self.segment_bytes;
             let free = self.folder.free_bytes().and_then(|free| free.checked_sub(reserve));
@@ -228,6 +242,7 @@ impl<F: Folder> SegmentStorage<F> {
         };
         if has_room {
             self.awaits_room = false;
+            self.is_margin_rationed = false;
             tracing::warn!("{} has room again", self.folder.place());
         }
         has_room
@@ -236,11 +251,11 @@ impl<F: Folder> SegmentStorage<F> {
     /// Does a small part of the work that frees room. Returns whether there may be more to do.
     pub(super) fn tidy_some(&mut self) -> io::Result<bool> {
         // A bare segment gets its state before any earlier one is released.
-        if self.current.is_bare() || !self.mover.is_idle() {
+        if self.current.is_bare() || self.is_moving() {
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
-        let has_more = self.free_segments()? || !self.mover.is_idle();
+        let has_more = self.free_segments()? || self.is_moving();
         if !has_more {
             self.confirm_last()?;
         }
@@ -253,7 +268,7 @@ impl<F: Folder> SegmentStorage<F> {
     /// return to the batch before. With a valid record behind it, the damage is found.
     pub(super) fn confirm_last(&mut self) -> io::Result<()> {
         let has_room = self.current.end + CONFIRMATION_BYTES <= self.current.length;
-        if self.is_confirmed || !has_room || !self.mover.is_idle() {
+        if self.is_confirmed || !has_room || self.is_moving() {
             return Ok(());
         }
         self.append(&WriteBatch::default())?;

@@ -313,7 +313,8 @@ impl PartitionManager {
 
     /// Adds `count` partitions to a topic.
     ///
-    /// This changes the partition to which a key hashes. Existing records are not moved.
+    /// This changes the partition to which a key hashes. Existing records are not moved, and other clients hash with the old
+    /// count until their copy of the metadata has caught up.
     ///
     /// # Errors
     ///
