@@ -115,9 +115,11 @@ impl Space {
     /// Returns the space that the disk may have lost since a reader began.
     ///
     /// An engine with a write-ahead log needs as much again for the checkpoint that the reader has held back.
+    /// No reader may take the last quarter of the reserve, without which released pages do not count as room.
     pub(super) fn for_reader(&self) -> u64 {
-        let spare = |room: u64| room.saturating_sub(self.reserve.saturating_mul(2)).max(self.reserve / 4);
-        self.room().map_or(u64::MAX, spare)
+        let Some(room) = self.room() else { return u64::MAX };
+        let quarter = self.reserve / 4;
+        room.saturating_sub(self.reserve.saturating_mul(2)).max(quarter).min(room.saturating_sub(quarter))
     }
 
     /// Returns whether the node's own files may take `bytes` more.

@@ -434,15 +434,23 @@ fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
     assert_eq!(engine.stamp.head.index, LogIndex::new(3));
 }
 
+/// Returns the space of a node that has just started.
+fn space_with_free(mib: u64) -> super::space::Space {
+    let mut space = super::space::Space::new();
+    space.directory = Some(Disk::with_free(mib << 20));
+    space.measure();
+    space.review();
+    space
+}
+
+#[test]
+fn readers_leave_the_last_quarter_of_the_reserve() {
+    assert_eq!([200, 64, 20, 16].map(|mib| space_with_free(mib).for_reader() >> 20), [72, 16, 4, 0]);
+}
+
 #[test]
 fn restarts_do_not_let_inserts_take_the_space_of_shorter_deletions() {
-    let limit_after_start = |mib: u64| {
-        let mut space = super::space::Space::new();
-        space.directory = Some(Disk::with_free(mib << 20));
-        space.measure();
-        space.review();
-        space.command_limit().unwrap()
-    };
+    let limit_after_start = |mib| space_with_free(mib).command_limit().unwrap();
     assert_eq!([32, 27, 16, 9, 8].map(limit_after_start), [1 << 20, 608, 256, 32, 0]);
 }
 
