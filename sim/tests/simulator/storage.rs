@@ -153,6 +153,28 @@ fn store_reports_once_that_there_is_room_for_a_snapshot_that_failed() {
     assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
 }
 
+const SEGMENT_BYTES: u64 = 64 * 1024;
+
+fn open_on(disk: &Device) -> SegmentStorage<SimFolder> {
+    SegmentStorage::open_sized(disk.files().attach(), &owner(), 1, SEGMENT_BYTES).expect("room for a start")
+}
+
+fn snapshot_of(at: Position, length: u64) -> Snapshot {
+    Snapshot {
+        at,
+        membership: Membership::of_voters(NodeId::new(1)),
+        state: vec![7; to_usize(length)].into(),
+    }
+}
+
+fn compact(store: &mut SegmentStorage<SimFolder>, at: Position) {
+    let snapshot = snapshot_of(at, 10);
+    store.save(&snapshot).expect("room for a small snapshot");
+    store
+        .write(&WriteBatch { compact: Some(snapshot), ..WriteBatch::default() })
+        .expect("room for its record");
+}
+
 /// Appends Raft entries until a write fails. Returns the bytes of their commands.
 fn fill(store: &mut SegmentStorage<SimFolder>, last: &mut Position) -> u64 {
     let mut bytes = 0;
@@ -169,25 +191,22 @@ fn fill(store: &mut SegmentStorage<SimFolder>, last: &mut Position) -> u64 {
 
 #[test]
 fn raft_entries_leave_room_for_a_start_and_its_deletions() {
-    const SEGMENT_BYTES: u64 = 64 * 1024;
     let cases =
         [(1, 0, SEGMENT_BYTES / 32), (4, 0, SEGMENT_BYTES / 32), (4, SEGMENT_BYTES, SEGMENT_BYTES / 2)];
     for (segments, obsolete_bytes, room) in cases {
         let disk = Device::default();
         disk.set_capacity(segments * SEGMENT_BYTES + 1000);
-        let open = || SegmentStorage::open_sized(disk.files().attach(), &owner(), 1, SEGMENT_BYTES).unwrap();
-        let mut store = open();
+        let mut store = open_on(&disk);
         let mut last = BIRTH;
         for length in [obsolete_bytes, 10] {
             last.index = last.index.next();
-            let membership = Membership::of_voters(NodeId::new(1));
-            let snapshot = Some(Snapshot { at: last, membership, state: vec![7; to_usize(length)].into() });
+            let snapshot = Some(snapshot_of(last, length));
             store.write(&WriteBatch { snapshot, ..WriteBatch::default() }).unwrap();
         }
         fill(&mut store, &mut last);
         drop(store);
 
-        let mut store = open();
+        let mut store = open_on(&disk);
         assert!(store.recover().unwrap().logs.room().missing.is_some(), "{segments} segments");
         let written = fill(&mut store, &mut last);
         assert!(written >= room, "{written} bytes with {segments} segments");
@@ -196,16 +215,12 @@ fn raft_entries_leave_room_for_a_start_and_its_deletions() {
 
 #[test]
 fn records_are_not_moved_into_the_room_of_a_start() {
-    const SEGMENT_BYTES: u64 = 64 * 1024;
     let disk = Device::default();
     disk.set_capacity(6 * SEGMENT_BYTES + 1000);
-    let open = || SegmentStorage::open_sized(disk.files().attach(), &owner(), 1, SEGMENT_BYTES).unwrap();
-    let snapshot_at =
-        |at| Snapshot { at, membership: Membership::of_voters(NodeId::new(1)), state: "state".into() };
     let partition = PartitionId { topic: TopicId::new(1), number: 0 };
     let change = |what| WriteBatch { logs: vec![Change { partition, what }], ..WriteBatch::default() };
-    let mut store = open();
-    store.write(&WriteBatch { snapshot: Some(snapshot_at(BIRTH)), ..WriteBatch::default() }).unwrap();
+    let mut store = open_on(&disk);
+    store.write(&WriteBatch { snapshot: Some(snapshot_of(BIRTH, 10)), ..WriteBatch::default() }).unwrap();
     let batch = Batch {
         first: Offset::default(),
         epoch: LeaderEpoch::new(1),
@@ -219,12 +234,27 @@ fn records_are_not_moved_into_the_room_of_a_start() {
     fill(&mut store, &mut last);
     drop(store);
 
-    let mut store = open();
-    store.save(&snapshot_at(last)).unwrap();
-    store.write(&WriteBatch { compact: Some(snapshot_at(last)), ..WriteBatch::default() }).unwrap();
+    let mut store = open_on(&disk);
+    compact(&mut store, last);
     assert_eq!(store.tidy(), Ok(false));
     assert!(!store.regains_room());
     store.write(&change(What::Remove)).unwrap();
     while store.tidy().unwrap() {}
+    assert!(store.regains_room());
+}
+
+#[test]
+fn smaller_snapshot_frees_the_space_of_its_predecessor_on_a_full_disk() {
+    let disk = Device::default();
+    disk.set_capacity(2 * SEGMENT_BYTES + 1000);
+    let mut store = open_on(&disk);
+    store.write(&WriteBatch { snapshot: Some(snapshot_of(BIRTH, 10_000)), ..WriteBatch::default() }).unwrap();
+    let mut last = BIRTH;
+    fill(&mut store, &mut last);
+    drop(store);
+
+    let mut store = open_on(&disk);
+    assert!(!store.regains_room());
+    compact(&mut store, last);
     assert!(store.regains_room());
 }

@@ -87,6 +87,8 @@ pub(super) struct Snapshots {
     lacks_room: bool,
     /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
+    /// Whether the log itself had no room at that time. Only the store knows whether a snapshot has freed any.
+    was_log_full: bool,
     /// The room of the log at that time, until the disk is no longer full.
     ration: Option<Ration>,
     /// Length of the last state that had no room, in bytes.
@@ -122,9 +124,10 @@ fn first_limit(limit: u64, node: NodeId) -> u64 {
 impl Snapshots {
     /// Begins with what an earlier process found. On a full disk, the space of deleted data is to be released at once.
     pub(super) fn start(room: Room, entries: &[Entry]) -> Snapshots {
-        let lacks_room = room.missing.is_some() || room.lacks_snapshot;
+        let was_log_full = room.missing.is_some();
+        let lacks_room = was_log_full || room.lacks_snapshot;
         let full_at = entries.last().map_or(LogIndex::default(), |last| last.at.index);
-        Snapshots { is_wanted: lacks_room, lacks_room, full_at, ..Snapshots::default() }
+        Snapshots { is_wanted: lacks_room, lacks_room, full_at, was_log_full, ..Snapshots::default() }
     }
 
     /// Rations the room of the log, if the disk is full.
@@ -318,7 +321,8 @@ impl Snapshots {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
             let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            if recorded >= Some(self.full_at) && !replicas_lack_room {
+            let awaits_store = replicas_lack_room || (self.was_log_full && self.ration.is_some());
+            if recorded >= Some(self.full_at) && !awaits_store {
                 self.lacks_room = false;
                 self.ration = None;
             }

@@ -252,4 +252,7 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
         used += accepted * (to_u64(length) + ENTRY_OVERHEAD);
         assert!(accepted > 0 && used < ROOM, "{accepted} keys of {length} bytes");
     }
+    let node = cluster.nodes.get_mut(&1).unwrap();
+    node.handle(node.cx.now, node.room_is_back());
+    assert!(!node.accepts_only_deletions());
 }

@@ -354,6 +354,9 @@ impl<F: Folder> SegmentStorage<F> {
             lock(&self.named).current = place;
             self.spares.note_needed(segment - self.compacted_in);
             self.compacted_in = segment;
+            if self.awaits_room {
+                self.snapshots.remove_obsolete()?;
+            }
         }
         if is_begun || is_emptied || is_compacted || logs::delete(&writing.records) {
             self.free_segments()?;
