@@ -15,10 +15,12 @@ pub(crate) struct Ration {
 impl Ration {
     /// Returns the length of the longest command that is accepted.
     ///
-    /// It halves with each twentieth of the space: from 1 MiB to 1 KiB when half is left, and to 32 bytes at a quarter.
+    /// It falls from 1 MiB to 1 KiB within the first fifth of the space, and then halves ten more times. Inserts have to stop
+    /// early, because a follower that lags reports its limit late.
     pub(crate) fn command_limit(self) -> u64 {
+        let permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
         // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
-        let steps = self.left.saturating_mul(20 * 8) / self.left.saturating_add(self.used).max(1);
+        let steps = permille.min(800) / 10 + permille.saturating_sub(800) * 2 / 5;
         (((8 + steps % 8) << (steps / 8)) / 8).min(self.left / 2)
     }
 
