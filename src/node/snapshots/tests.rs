@@ -9,7 +9,7 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{ENTRY_OVERHEAD, PAUSE, SnapshotTask, Snapshots, first_limit};
+use super::{ENTRY_OVERHEAD, PAUSE, Snapshots, first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};

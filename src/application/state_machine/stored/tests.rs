@@ -435,8 +435,8 @@ fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
 }
 
 /// Returns the space of a node that has just started.
-fn space_with_free(mib: u64) -> super::space::Space {
-    let mut space = super::space::Space::new();
+fn space_with_free(mib: u64) -> space::Space {
+    let mut space = space::Space::new();
     space.directory = Some(Disk::with_free(mib << 20));
     space.measure();
     space.review();
