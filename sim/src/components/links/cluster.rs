@@ -85,7 +85,7 @@ fn name(host: u8) -> PeerName {
     address(host, PORT).to_string().parse().expect("an address is a name")
 }
 
-fn id(host: u8) -> NodeId {
+pub(super) fn id(host: u8) -> NodeId {
     node_id(host.into())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rivven_cluster::client::{ProducerSettings, StartAt};
-use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::case::Case;
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, manager, pass_on_panics};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, manager, pass_on_panics};
 
 /// Interval between two records.
 const INTERVAL: Duration = Duration::from_millis(4);
@@ -23,8 +23,14 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// Checks this on an idle cluster. The records take up to a quarter of the link, and may be deleted as they are written.
 pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream) {
-    cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
     let partitions = manager(cluster.near_client()).await;
+    // On a fast link, the node has its records before the controller has unfenced it.
+    while partitions.with_metadata(|metadata| Some(metadata.node(id(FAR_NODE))?.state))
+        != Some(NodeState::Active)
+    {
+        sleep(INTERVAL).await;
+    }
+    cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
     let value = Bytes::from(vec![7; to_usize((case.mbits * 125) >> (3 * random.below(3)))]);
     let retention = random.chance(1, 2).then(|| Duration::from_millis(1 << random.below(11)));
     cluster.stop(FAR_NODE).await;
