@@ -74,17 +74,7 @@ impl Programs {
         if shape.has_long_session {
             all.push(Box::pin(monitor::open_long_session(actor())));
         }
-        if app.has_hoarders() {
-            let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
-            for _ in 0..hoarder::COUNT {
-                all.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
-            }
-        }
-        if let Some(at) = app.burst_at() {
-            for _ in 0..hoarder::COUNT {
-                all.push(Box::pin(hoarder::send_burst(actor(), at)));
-            }
-        }
+        all.extend(of_databases(app, shape, actor));
         let is_built_in = app.is_built_in();
         for _ in 0..shape.explorers + u64::from(shape.blunders) {
             all.push(generator::program(actor(), Role::Explorer { is_built_in }));
@@ -146,5 +136,22 @@ fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
         }
         tasks.join_all().await;
     }));
+    all
+}
+
+/// Returns the clients that fill the disks of the databases, or send bursts to them.
+fn of_databases(app: &impl Application, shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut all: Vec<BoxFuture<()>> = Vec::new();
+    if app.has_hoarders() {
+        let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
+        for _ in 0..hoarder::COUNT {
+            all.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
+        }
+    }
+    if let Some(at) = app.burst_at() {
+        for _ in 0..hoarder::COUNT {
+            all.push(Box::pin(hoarder::send_burst(actor(), at)));
+        }
+    }
     all
 }
