@@ -3,7 +3,7 @@
 //! Their locks, producers, consumers, watches and groups are judged by the usual rules meanwhile. On trial, they may be denied
 //! only during a suspension, which must not look like an outage.
 
-use rivven_cluster::access::{Access, Grant, Resource, Revocation};
+use rivven_cluster::access::{Access, Grant, PolicyError, Resource, Revocation};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{AccessError, Client};
 use rivven_cluster::session::{Release, SessionSelector};
@@ -80,7 +80,12 @@ async fn restore(actor: &Actor, operator: &Client) {
         }
         Ok::<(), AccessError>(())
     };
-    while attempt().await.is_err() {
+    while let Err(error) = attempt().await {
+        // A cluster that was restored to a level without access control has no suspension to end.
+        if actor.phase() == Phase::Settled && matches!(error, AccessError::Refused(PolicyError::FeatureLevel))
+        {
+            return;
+        }
         sleep(actor.millis(50, 300)).await;
     }
 }
