@@ -547,7 +547,7 @@ macro_rules! storage_suite {
             }
 
             #[test]
-            fn corrupt_disk_is_rejected_or_yields_a_valid_state() {
+            fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
                 for seed in 1..=3 {
                     suite::makes_nothing_up::<$rig>(seed, 40, 60);
                 }
