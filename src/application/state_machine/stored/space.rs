@@ -30,7 +30,7 @@ const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 const BALLAST_BELOW: u64 = 256;
 /// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
 const HELD_BACK_MAX: u64 = 16;
-/// Slope of the limit on commands in the last space: bytes of length for each reserve that is left.
+/// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining ration, in reserves.
 const LENGTH_PER_RESERVE: u64 = 2048;
 
 /// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
@@ -155,8 +155,8 @@ impl Space {
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
     ///
-    /// A restart renews the ration. The last space is therefore also guarded by a limit that depends on nothing else, so that
-    /// inserts leave some to shorter deletions however often the node restarts.
+    /// A restart renews the ration. A nearly full disk therefore has a second limit that depends only on the free space, so
+    /// that inserts leave room for shorter deletions however often the node restarts.
     pub(super) fn command_limit(&self) -> Option<u64> {
         let mut limit = self.ration.command_limit();
         if self.room()? < self.reserve / 16 * 7 {
