@@ -128,7 +128,7 @@ pub mod wire;
 #[cfg_attr(doc, doc(hidden))]
 pub use self::{
     application::{history, typed},
-    base::{effort, knobs, machine, payload, primitives, rng, shared_map, time},
+    base::{effort, knobs, machine, payload, primitives, rng, shared_map, sorted_map, time},
     cluster_state::{description, directory, ledger, session},
 };
 

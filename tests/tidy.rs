@@ -44,7 +44,7 @@ const BANNED_IN_CORES: &[(&str, &str)] = &[
     (" as i64", "use From or try_from: `as` loses bits in silence"),
     ("std::time::Instant", "take time::Instant as an argument"),
     ("SystemTime", "take the wall clock as an argument"),
-    ("HashMap", "use BTreeMap: the order of a HashMap is random"),
+    ("HashMap", "use SortedMap: the order of a HashMap is random"),
     ("HashSet", "use BTreeSet: the order of a HashSet is random"),
     ("std::fs", "files belong to driver and quic"),
     ("std::net::", "sockets belong to quic"),

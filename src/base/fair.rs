@@ -8,11 +8,12 @@
 //! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 
 /// Bytes by which a quiet flow may be ahead, and bytes of its item that delay it in full. Small items of all flows thus leave before it.
 const QUIET_BYTES: u64 = 16 * 1024;
@@ -26,12 +27,12 @@ pub(crate) type Turn = (u64, u64);
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
     /// The items with their flows, starts and ends.
-    items: BTreeMap<Turn, (F, Range<u64>, T)>,
+    items: SortedMap<Turn, (F, Range<u64>, T)>,
     starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
-    waiting: BTreeMap<F, usize>,
+    waiting: SortedMap<F, usize>,
     /// Virtual time at which the last item of each flow ends, until that has passed.
-    ends: BTreeMap<F, u64>,
+    ends: SortedMap<F, u64>,
     by_end: BTreeSet<(u64, F)>,
     time: u64,
     serial: u64,

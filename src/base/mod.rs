@@ -13,4 +13,5 @@ pub(crate) mod ration;
 pub(crate) mod redact;
 pub mod rng;
 pub mod shared_map;
+pub mod sorted_map;
 pub mod time;

@@ -11,15 +11,15 @@
 //! is roughly a hundred times shorter than the list of entries. A write first copies the affected chunk if another
 //! clone still shares it.
 
-use crate::base::knobs::Knob;
 use core::borrow::Borrow;
 use core::ops::Bound;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::base::knobs::Knob;
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of entries in a chunk. A longer one is split.
 const CHUNK_MAX: usize = 256;
@@ -27,11 +27,11 @@ const CHUNK_MAX: usize = 256;
 const CHUNK_MIN: usize = 32;
 
 /// Chunks by a lower bound of their keys.
-type Chunks<K, V> = BTreeMap<K, Arc<BTreeMap<K, V>>>;
+type Chunks<K, V> = SortedMap<K, Arc<SortedMap<K, V>>>;
 
 /// An ordered map whose clones share their entries until one of them is modified.
 ///
-/// It serializes like a [`BTreeMap`] with the same entries, so it can replace one without changing the snapshot format.
+/// It serializes like a `BTreeMap` with the same entries, so it can replace one without changing the snapshot format.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
     chunks: Chunks<K, V>,
@@ -40,7 +40,7 @@ pub struct SharedMap<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> SharedMap<K, V> {
-        SharedMap { chunks: BTreeMap::new(), length: 0 }
+        SharedMap { chunks: SortedMap::new(), length: 0 }
     }
 }
 
@@ -90,14 +90,12 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make` returns.
     pub(crate) fn change_or_insert(&mut self, key: K, change: impl FnOnce(&mut V), make: impl FnOnce() -> V) {
         let chunk = chunk_for(&mut self.chunks, &key);
-        match chunk.entry(key) {
-            Entry::Occupied(mut entry) => change(entry.get_mut()),
-            Entry::Vacant(entry) => {
-                entry.insert(make());
-                self.length += 1;
-                if let Some((middle, upper)) = split(chunk) {
-                    self.chunks.insert(middle, upper);
-                }
+        let before = chunk.len();
+        chunk.entry(key).and_modify(change).or_insert_with(make);
+        if chunk.len() > before {
+            self.length += 1;
+            if let Some((middle, upper)) = split(chunk) {
+                self.chunks.insert(middle, upper);
             }
         }
     }
@@ -164,7 +162,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     }
 
     /// Returns the chunk in which a key is, or would be, with its lower bound. `None` only if the map is empty.
-    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &Arc<BTreeMap<K, V>>)>
+    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &Arc<SortedMap<K, V>>)>
     where
         K: Borrow<Q>,
     {
@@ -197,19 +195,18 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 }
 
 /// Returns the chunk that a key belongs to, to change it.
-fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K) -> &'a mut BTreeMap<K, V> {
+fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K) -> &'a mut SortedMap<K, V> {
     if chunks.first_key_value().is_none_or(|(first, _)| key < first) {
         // The first chunk gets a lower bound.
         let first = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         chunks.insert(key.clone(), first);
     }
-    let found = chunks.range_mut::<K, _>(..=key).next_back();
-    let (_, chunk) = found.expect("no key is below the first bound");
+    let (_, chunk) = chunks.floor_mut(key).expect("no key is below the first bound");
     Arc::make_mut(chunk)
 }
 
 /// Removes the upper half of a chunk that is too long, and returns it with its lower bound.
-fn split<K: Clone + Ord, V>(chunk: &mut BTreeMap<K, V>) -> Option<(K, Arc<BTreeMap<K, V>>)> {
+fn split<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(K, Arc<SortedMap<K, V>>)> {
     if chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) {
         return None;
     }
@@ -220,13 +217,13 @@ fn split<K: Clone + Ord, V>(chunk: &mut BTreeMap<K, V>) -> Option<(K, Arc<BTreeM
 
 /// Returns the chunk that may have a key, to change it, and the lower bound of the chunk. A chunk that other maps share
 /// is copied only if it has the key.
-fn chunk_with<'a, K, V, Q>(chunks: &'a mut Chunks<K, V>, key: &Q) -> Option<(&'a K, &'a mut BTreeMap<K, V>)>
+fn chunk_with<'a, K, V, Q>(chunks: &'a mut Chunks<K, V>, key: &Q) -> Option<(&'a K, &'a mut SortedMap<K, V>)>
 where
     K: Borrow<Q> + Clone + Ord,
     V: Clone,
     Q: Ord + ?Sized,
 {
-    let (bound, chunk) = chunks.range_mut::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+    let (bound, chunk) = chunks.floor_mut(key)?;
     if Arc::strong_count(chunk) > 1 && !chunk.contains_key(key) {
         return None;
     }
@@ -251,7 +248,7 @@ impl<K: Clone + Ord, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
     }
 }
 
-/// Writes the same bytes as a [`BTreeMap`] with the same entries.
+/// Writes the same bytes as a `BTreeMap` with the same entries.
 impl<K: Clone + Ord + Serialize, V: Clone + Serialize> Serialize for SharedMap<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(self.length))?;
@@ -268,12 +265,14 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SharedMap<K, V>, D::Error> {
-        Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
+        Ok(SortedMap::deserialize(deserializer)?.into_iter().collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::base::codec;
     use crate::base::rng::Seed;

@@ -1,6 +1,6 @@
 //! [`ClientMachine`]: a sans-IO client, for an application that has its own transport.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use super::session::Numbers;
 use crate::base::id::{LogIndex, PeerName};
 use crate::base::machine::Machine;
 use crate::base::rng::{Seed, Stream};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
@@ -109,11 +110,11 @@ pub struct ClientMachine {
     nodes: Nodes,
     pauses: Stream,
     now: Instant,
-    requests: BTreeMap<u64, Pending>,
+    requests: SortedMap<u64, Pending>,
     /// Time at which each request has to be looked at.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that this client has opened and that may be open.
-    sessions: BTreeMap<LogIndex, Session>,
+    sessions: SortedMap<LogIndex, Session>,
     /// Those of them in which a command may get a number now.
     freed: BTreeSet<LogIndex>,
     outputs: VecDeque<ClientOutput>,
@@ -158,9 +159,9 @@ impl ClientMachine {
             nodes,
             pauses: seed.stream("client backoff", 0),
             now: Instant::ORIGIN,
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             timers: BTreeSet::new(),
-            sessions: BTreeMap::new(),
+            sessions: SortedMap::new(),
             freed: BTreeSet::new(),
             outputs: VecDeque::new(),
         }

@@ -4,9 +4,10 @@
 //! responds.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::base::id::PeerName;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{Members, Rejection};
 
@@ -43,7 +44,7 @@ pub struct Nodes {
     /// Index of the next address to try while no node is preferred.
     next: usize,
     /// Time until which each node that could not be reached is avoided.
-    avoided: BTreeMap<PeerName, Instant>,
+    avoided: SortedMap<PeerName, Instant>,
     /// Nodes that were last left because they refused the client's certificate. Only those that are still avoided count.
     refusing: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have no cluster.
@@ -54,7 +55,7 @@ impl Nodes {
     /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
-        let (own_after, avoided, out_of_service) = (Instant::ORIGIN, BTreeMap::new(), BTreeSet::new());
+        let (own_after, avoided, out_of_service) = (Instant::ORIGIN, SortedMap::new(), BTreeSet::new());
         let configured = addresses.len();
         Nodes {
             addresses,

@@ -3,12 +3,11 @@
 //! A single node may have another CA or a wrong clock, or may have missed a reinstatement. A client that believed it would
 //! give up its locks. So a request is denied only if most nodes refuse it, or if all that answer know of a revocation.
 
-use std::collections::BTreeMap;
-
 use super::nodes::Nodes;
 use super::outcome::ClientError;
 use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
+use crate::base::sorted_map::SortedMap;
 use crate::node::Rejection;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -22,7 +21,7 @@ enum Verdict {
 /// What the nodes have said about the certificate during one request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals {
-    verdicts: BTreeMap<PeerName, Verdict>,
+    verdicts: SortedMap<PeerName, Verdict>,
     last: Option<ClientError>,
     /// Number of refused attempts.
     attempts: usize,

@@ -12,11 +12,11 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
 const OPEN_MAX: usize = 64;
@@ -34,8 +34,8 @@ pub(crate) type AuthorityHash = [u8; 20];
 /// All tokens and open admissions.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Enrollment {
-    tokens: BTreeMap<PublicKey, Token>,
-    pub(crate) admissions: BTreeMap<NodeId, Admission>,
+    tokens: SortedMap<PublicKey, Token>,
+    pub(crate) admissions: SortedMap<NodeId, Admission>,
     /// Highest node ID that has ever been assigned.
     pub(crate) last: Option<NodeId>,
 }

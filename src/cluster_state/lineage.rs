@@ -11,12 +11,12 @@
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::session::ClusterTime;
 use crate::raft::MEMBERS_MAX;
 
@@ -75,7 +75,7 @@ pub(crate) struct Loss {
     pub(crate) survivor: NodeId,
     at: ClusterTime,
     /// The other members at that time, with their addresses.
-    pub(crate) former: BTreeMap<NodeId, PeerName>,
+    pub(crate) former: SortedMap<NodeId, PeerName>,
     /// Highest ID that the lost log may have assigned, if the cluster assigns IDs itself.
     pub(crate) last_assigned: Option<NodeId>,
 }
@@ -174,7 +174,7 @@ impl Loss {
         earlier: Option<Loss>,
         survivor: NodeId,
         at: ClusterTime,
-        mut former: BTreeMap<NodeId, PeerName>,
+        mut former: SortedMap<NodeId, PeerName>,
         last_assigned: Option<NodeId>,
     ) -> Loss {
         let earlier = earlier.into_iter().flat_map(|loss| loss.former);

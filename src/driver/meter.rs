@@ -6,13 +6,13 @@
 //! [lists all metrics](crate::guide::metrics).
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use metrics::{Counter, counter, gauge};
 
 use super::Observer;
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::saturating_u32;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{Event, LinkState, Node, Output, Problem, Status};
 use crate::partition::replicas::Replicas;
@@ -242,7 +242,7 @@ fn export_counters(status: &Status, totals: &mut Totals<'_>) {
 }
 
 fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
-    let mut by_state = BTreeMap::from(STATES.map(|state| (state, 0_usize)));
+    let mut by_state = SortedMap::from(STATES.map(|state| (state, 0_usize)));
     for member in swim.members() {
         *by_state.entry(member.state).or_default() += 1;
     }

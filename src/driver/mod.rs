@@ -33,7 +33,7 @@ pub mod watch;
 use core::ops::ControlFlow;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -47,6 +47,7 @@ use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::machine::Machine;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{
     Halt, Input, Job, Lane, Message, Node, NodeInput, NodeMachine, NodeOutput, Output, Peer, StoreOperation,
@@ -299,7 +300,7 @@ pub struct Driver<S, C, T, D, O> {
     clock: C,
     /// Time that the observer gets with an output: that of the drain, or of an input during it.
     observed_at: Instant,
-    callers: BTreeMap<RequestId, ReplyTo>,
+    callers: SortedMap<RequestId, ReplyTo>,
     last_request: RequestId,
     /// Background jobs of the node that are running.
     jobs: Vec<PendingInput>,
@@ -344,7 +345,7 @@ where
             inputs: mpsc::channel(1).1,
             observed_at: clock.now(),
             clock,
-            callers: BTreeMap::new(),
+            callers: SortedMap::new(),
             last_request: RequestId::default(),
             jobs: Vec::new(),
             audit: AuditLog::default(),

@@ -59,7 +59,7 @@ mod refusal;
 mod standing;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,7 @@ use crate::base::id::{NodeId, PeerName, Token};
 use crate::base::machine::Machine;
 use crate::base::primitives::saturating_u64;
 use crate::base::rng::{Seed, Stream};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 pub use self::refusal::Refusal;
@@ -200,9 +201,9 @@ pub struct Formation {
     standing: FormationState,
     /// Next state, which is being written to disk.
     recording: Option<FormationState>,
-    identified: BTreeMap<PeerName, NodeId>,
+    identified: SortedMap<PeerName, NodeId>,
     /// Last report of each identified peer: its state, and the voters according to its list of peers.
-    heard: BTreeMap<NodeId, (FormationState, Option<VoterSet>)>,
+    heard: SortedMap<NodeId, (FormationState, Option<VoterSet>)>,
     /// Member of a cluster that is not a listed peer, and the founding nodes of its cluster. It contacted this node, so
     /// it knows it from before.
     claimed_by: Option<(NodeId, VoterSet)>,
@@ -247,8 +248,8 @@ impl Formation {
             peers,
             standing,
             recording: None,
-            identified: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            identified: SortedMap::new(),
+            heard: SortedMap::new(),
             claimed_by: None,
             addressed_by: None,
             own_address: OwnAddress::Assumed,
@@ -486,7 +487,7 @@ impl Formation {
 
     /// Returns the voters according to the list of peers; `None` until all of them are identified.
     fn founders(&self) -> Result<Option<VoterSet>, Refusal> {
-        let mut names: BTreeMap<NodeId, &PeerName> = BTreeMap::new();
+        let mut names: SortedMap<NodeId, &PeerName> = SortedMap::new();
         for (name, node) in &self.identified {
             if *node == self.id {
                 return Err(Refusal::PeerIsSelf { name: name.clone(), node: *node });

@@ -9,11 +9,11 @@
 //! cross-multiplication.
 
 use core::cmp::Ordering;
-use std::collections::BTreeMap;
 
 use super::hash;
 use super::logarithm::negative_log2;
 use super::ring::{RackPolicy, RingError, RingNode};
+use crate::base::sorted_map::SortedMap;
 
 /// A set of nodes to which keys are mapped by rendezvous (highest random weight) hashing.
 ///
@@ -22,7 +22,7 @@ use super::ring::{RackPolicy, RingError, RingNode};
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Rendezvous {
     /// Nodes with their hashes, by ID.
-    nodes: BTreeMap<String, (RingNode, u64)>,
+    nodes: SortedMap<String, (RingNode, u64)>,
 }
 
 /// The score of a node for one key.

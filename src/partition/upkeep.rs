@@ -9,12 +9,12 @@
 //! [The guide](crate::guide::damage) describes the scrub and the repair.
 
 use core::ops::{Bound, Range};
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::replica::io::Batch;
 use crate::base::id::{Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 
 /// Default limit of the scrub, in bytes per second.
 pub(crate) const SCRUB_RATE: u64 = 8 * 1024 * 1024;
@@ -68,7 +68,7 @@ pub struct Scrubbed {
 
 /// Disjoint ranges of offsets in the logs of partitions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Ranges(BTreeMap<(PartitionId, Offset), Offset>);
+pub(crate) struct Ranges(SortedMap<(PartitionId, Offset), Offset>);
 
 impl Ranges {
     /// Adds a range, in place of what it overlaps. Adjacent ranges stay separate.

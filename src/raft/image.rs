@@ -41,6 +41,7 @@ use super::read::ReadRounds;
 use super::ready::COMMITTED_BYTES_AT_ONCE;
 use super::{Indexes, Raft, ReadyNumber, Role, SoftState, Timing, configure, logger};
 use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::raft::Refusal;
 
@@ -59,8 +60,8 @@ pub struct Image {
     counters: Counters,
     /// Replication progress of each member, as the leader knows it. On other nodes, what is left from their own
     /// leadership.
-    progress: BTreeMap<NodeId, ProgressImage>,
-    votes: BTreeMap<NodeId, bool>,
+    progress: SortedMap<NodeId, ProgressImage>,
+    votes: SortedMap<NodeId, bool>,
     /// Reads that no majority has confirmed yet, in order: their context, their index, and the nodes that have
     /// confirmed them.
     reads_asked: Vec<(Vec<u8>, LogIndex, BTreeSet<NodeId>)>,
@@ -77,8 +78,8 @@ pub struct Image {
     /// Index up to which the caller may read entries, if it reads them itself.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
-    heard_after: BTreeMap<NodeId, Instant>,
-    fences: BTreeMap<NodeId, LogIndex>,
+    heard_after: SortedMap<NodeId, Instant>,
+    fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
 

@@ -88,6 +88,7 @@ use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_usize;
 use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 pub use self::change::Progress;
@@ -151,9 +152,9 @@ pub struct Raft {
     is_read_by_caller: bool,
     refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
-    heard_after: BTreeMap<NodeId, Instant>,
+    heard_after: SortedMap<NodeId, Instant>,
     /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
-    fences: BTreeMap<NodeId, LogIndex>,
+    fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
 
@@ -211,8 +212,8 @@ impl Raft {
             handed_out: config.applied,
             is_read_by_caller: false,
             refusals: BTreeMap::new(),
-            heard_after: BTreeMap::new(),
-            fences: BTreeMap::new(),
+            heard_after: SortedMap::new(),
+            fences: SortedMap::new(),
             announcement: Announcement::default(),
         })
     }

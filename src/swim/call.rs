@@ -97,11 +97,8 @@ impl Swim {
     /// Expires requests for which the driver has reported neither an answer nor a failure.
     pub(super) fn forget_calls(&mut self) {
         let patience = self.period().saturating_mul(PATIENCE_PERIODS);
-        while let Some(oldest) = self.calls.open.first_entry() {
-            if self.now < oldest.get().asked + patience {
-                return;
-            }
-            let call = oldest.remove();
+        while let Some((_, call)) = self.calls.open.pop_first_if(|_, call| call.asked + patience <= self.now)
+        {
             self.call_has_failed(call.purpose, call.to);
         }
     }

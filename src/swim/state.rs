@@ -4,7 +4,7 @@
 
 use core::num::NonZeroU32;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,7 @@ use super::seeds::Seed;
 use super::table::MemberIndex;
 use super::{CallId, Target};
 use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 /// This member's own record, and what others have claimed about it.
@@ -175,7 +176,7 @@ pub(super) struct Suspicions {
     pub(super) all: Slab,
     pub(super) order: BTreeSet<(Instant, MemberIndex)>,
     /// Number of suspects in each failure domain.
-    pub(super) zones: BTreeMap<u16, usize>,
+    pub(super) zones: SortedMap<u16, usize>,
     /// Time before the timeout at which the suspect is notified.
     pub(super) notice: Duration,
 }
@@ -203,7 +204,7 @@ pub(super) struct RollCall {
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
     pub(super) is_deaf: bool,
     /// Members that were called and have not answered.
-    pub(super) silent: BTreeMap<NodeId, Silence>,
+    pub(super) silent: SortedMap<NodeId, Silence>,
     /// The same members, ordered by the round of their next ping or their suspicion.
     pub(super) order: BTreeSet<(u32, NodeId)>,
 }
@@ -278,7 +279,7 @@ pub(super) enum Effect {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Calls {
     pub(super) next: u64,
-    pub(super) open: BTreeMap<CallId, Call>,
+    pub(super) open: SortedMap<CallId, Call>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -336,7 +337,7 @@ pub(super) struct Syncing {
 /// Known metadata of the other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Descriptions {
-    pub(super) all: BTreeMap<NodeId, Description>,
+    pub(super) all: SortedMap<NodeId, Description>,
     /// Members whose metadata is to be fetched. Each is in the table.
     pub(super) wanted: BTreeSet<NodeId>,
     /// Member that was asked last. The search continues after it, so that one that does not answer delays no

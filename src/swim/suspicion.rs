@@ -22,7 +22,7 @@
 
 use core::num::NonZeroU32;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,7 @@ use super::state::{ACCUSERS_MAX, Cause, Slab, Suspicion, Suspicions, TimeoutRang
 use super::table::MemberIndex;
 use crate::base::id::NodeId;
 use crate::base::primitives::saturating_u32;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 impl TimeoutRange {
@@ -171,7 +172,7 @@ pub(super) struct Accusation {
 
 impl Suspicions {
     pub(super) fn new(notice: Duration) -> Suspicions {
-        Suspicions { all: Slab::default(), order: BTreeSet::new(), zones: BTreeMap::new(), notice }
+        Suspicions { all: Slab::default(), order: BTreeSet::new(), zones: SortedMap::new(), notice }
     }
 
     /// Starts a suspicion, or restarts it.

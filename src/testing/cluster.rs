@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
@@ -18,6 +18,7 @@ use super::settings::Settings;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 use crate::quic::{
     Authority, BoxedMachine, Client, ClientConfig, DEFAULT_TIMEOUT, Environment, NodeBuilder, RaftNode,
@@ -73,7 +74,7 @@ pub struct TestCluster {
     settings: Arc<Settings>,
     new_machine: NewMachine,
     /// The nodes that the test has neither stopped nor crashed.
-    processes: BTreeMap<u64, Process>,
+    processes: SortedMap<u64, Process>,
     isolated: BTreeSet<u64>,
     /// A start in progress. It continues if the call that has begun it is cancelled.
     starting: Option<(u64, JoinHandle<Result<Process, TestClusterError>>)>,
@@ -85,7 +86,7 @@ impl TestCluster {
         TestCluster {
             settings: Arc::new(settings),
             new_machine,
-            processes: BTreeMap::new(),
+            processes: SortedMap::new(),
             isolated: BTreeSet::new(),
             starting: None,
             external_clients: Mutex::default(),
@@ -411,7 +412,7 @@ impl TestCluster {
 impl fmt::Debug for TestCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestCluster")
-            .field("started", &self.processes.keys())
+            .field("started", &Vec::from_iter(self.processes.keys()))
             .field("isolated", &self.isolated)
             .finish_non_exhaustive()
     }

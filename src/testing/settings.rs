@@ -1,7 +1,6 @@
 //! What the nodes of a test cluster keep across restarts: their ports, their directories and their certificate authority.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use tempfile::TempDir;
 use super::error::TestClusterError;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::driver::is_clock_paused;
 use crate::node::{Caller, Config, Partitioning};
 use crate::partition::controller;
@@ -25,7 +25,7 @@ pub(super) type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;
 
 pub(super) struct Settings {
     /// A port stays bound while its node is down, so that no other test gets it.
-    ports: BTreeMap<u64, Port>,
+    ports: SortedMap<u64, Port>,
     pub(super) directory: Arc<TempDir>,
     pub(super) authority: Authority,
     configure: Vec<Configure>,
@@ -45,7 +45,7 @@ impl Settings {
         if is_clock_paused() {
             return Err(TestClusterError::PausedClock);
         }
-        let mut ports = BTreeMap::new();
+        let mut ports = SortedMap::new();
         for id in 1..=nodes {
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             socket.set_nonblocking(true)?;

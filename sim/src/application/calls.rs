@@ -3,11 +3,12 @@
 //! A call is like a request on a TCP connection. If the network drops it, it is sent again for a while, even after its caller has
 //! given up or has crashed. So it runs at most once, but possibly much later, and after calls that were made later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::journal::{Cause, Journal, name_of};
 use crate::cluster::world::hosts::site::Site;
@@ -37,7 +38,7 @@ struct State {
     queue: Queue<Message>,
     sent: u64,
     /// For each host, the number of the last message before the end of its latest process.
-    ended: BTreeMap<u64, u64>,
+    ended: SortedMap<u64, u64>,
     random: Stream,
 }
 
@@ -66,7 +67,7 @@ impl Calls {
         let state = State {
             queue: Queue::default(),
             sent: 0,
-            ended: BTreeMap::new(),
+            ended: SortedMap::new(),
             random: site.seed.stream("calls", 0),
         };
         Calls { site, journal, state: Arc::new(Mutex::new(state)) }

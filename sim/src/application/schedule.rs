@@ -1,6 +1,6 @@
 //! The faults of a run that are active or still to come, whether scripted or random. Times are in milliseconds.
 
-use std::collections::BTreeMap;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::plan::FIRST_SCRIPTED;
 use crate::kit::faults::{Fault, Window};
@@ -11,7 +11,7 @@ const PATIENCE: u64 = 1000;
 #[derive(Default)]
 pub(super) struct Schedule {
     /// By start and ID.
-    pending: BTreeMap<(u64, u64), Window>,
+    pending: SortedMap<(u64, u64), Window>,
     active: Vec<Window>,
     /// Number of scripted faults so far.
     scripted: u64,
@@ -41,7 +41,7 @@ impl Schedule {
         if let Some(place) = self.active.iter().position(|window| window.ends <= now) {
             return Some((self.active.remove(place), false));
         }
-        let window = self.pending.first_entry().filter(|first| first.get().begins <= now)?.remove();
+        let (_, window) = self.pending.pop_first_if(|_, first| first.begins <= now)?;
         self.active.push(window.clone());
         Some((window, true))
     }

@@ -9,7 +9,6 @@
 //! * A retry follows a pause, unless it has a new number or was redirected to another node.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
@@ -19,6 +18,7 @@ use rivven_cluster::node::{Rejection, Reply, Request};
 use rivven_cluster::raft::Position;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::{Component, Counts, Outcome};
@@ -54,9 +54,9 @@ impl Component for Calls {
             now: Instant::ORIGIN,
             client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
             session: LogIndex::new(1),
-            pending: BTreeMap::new(),
+            pending: SortedMap::new(),
             in_flight: Vec::new(),
-            numbers: BTreeMap::new(),
+            numbers: SortedMap::new(),
         };
         let violation = caught(|| world.run()).err();
         Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
@@ -71,10 +71,10 @@ struct World {
     client: ClientMachine,
     /// The session that was opened last.
     session: LogIndex,
-    pending: BTreeMap<u64, Pending>,
+    pending: SortedMap<u64, Pending>,
     in_flight: Vec<Attempt>,
     /// The request that has each number of each session.
-    numbers: BTreeMap<(LogIndex, u64), u64>,
+    numbers: SortedMap<(LogIndex, u64), u64>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]

@@ -22,7 +22,7 @@ mod shared;
 pub mod stores;
 pub mod swim;
 
-use std::collections::BTreeMap;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// A world whose runs are determined by a seed alone.
 pub trait Component: Sync {
@@ -51,7 +51,7 @@ pub struct Outcome {
 
 /// How often each coverage mark was reached.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Counts(BTreeMap<&'static str, u64>);
+pub struct Counts(SortedMap<&'static str, u64>);
 
 impl Counts {
     fn add(&mut self, mark: impl Into<&'static str>, count: u64) {

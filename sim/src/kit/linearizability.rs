@@ -6,7 +6,9 @@
 //! still take exponential time, so it gives up after a bounded number of steps and reports that.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::rule::{Rule, Verdict, broken};
 
@@ -62,7 +64,7 @@ pub struct Undecided {
 pub fn linearizable_calls(
     calls: impl IntoIterator<Item = (Range<u64>, RegisterCall)>,
 ) -> Result<Verdict, Undecided> {
-    let mut registers: BTreeMap<String, Vec<Step>> = BTreeMap::new();
+    let mut registers: SortedMap<String, Vec<Step>> = SortedMap::new();
     for (Range { start: called, end: returned }, RegisterCall { key, action }) in calls {
         // A read whose result is unknown proves nothing.
         if !matches!(action, RegisterAction::Read { found: None }) {

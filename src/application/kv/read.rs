@@ -1,7 +1,6 @@
 //! Answers scans, counts and watches.
 
 use core::ops::{Bound, RangeInclusive};
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -16,6 +15,7 @@ use crate::application::history::{Change, Compacted};
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 
 /// Lowest key that sorts after all system keys.
 const SYSTEM_END: &[u8] = b"rivven0";
@@ -36,7 +36,7 @@ impl KeyValue {
 
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
         let at = scan.at.unwrap_or_else(|| self.last());
-        let mut earlier = BTreeMap::new();
+        let mut earlier = SortedMap::new();
         if at < self.last() {
             for change in self.changes_after(&scan.range, at)? {
                 earlier.entry(&change.key[..]).or_insert(&change.before);

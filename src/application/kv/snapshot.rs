@@ -1,7 +1,5 @@
 //! The three snapshot formats. The store writes the oldest one that holds its state, so that earlier releases can read it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -13,6 +11,7 @@ use super::{ENTRY_BYTES, KeyValue, Stored, Tracked, untracked};
 use crate::application::state_machine::RestoreError;
 use crate::base::codec;
 use crate::base::shared_map::SharedMap;
+use crate::base::sorted_map::SortedMap;
 
 /// First bytes of a snapshot with a history. A snapshot without one begins with the number of its keys, which never
 /// begins with 255.
@@ -75,13 +74,13 @@ impl KeyValue {
             return Ok(());
         }
         if let Some(snapshot) = snapshot.strip_prefix(&WITH_HISTORY) {
-            let (entries, tracked): (BTreeMap<Key, Entry>, _) =
+            let (entries, tracked): (SortedMap<Key, Entry>, _) =
                 codec::decode_state(snapshot).map_err(wrong)?;
             let keys = entries.into_iter().map(|(key, entry)| (key, entry.into())).collect();
             *self = KeyValue::restored(keys, Some(tracked), None);
             return Ok(());
         }
-        let values: BTreeMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(wrong)?;
+        let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(wrong)?;
         let keys = values.into_iter().map(|(key, value): (Bytes, _)| (key.into(), untracked(value).into()));
         let keys = keys.collect();
         *self = KeyValue::restored(keys, None, None);

@@ -1,14 +1,15 @@
 //! Hashes that ignore the order within maps and sequences, so that two equal `HashMap`s have the same.
 
 use core::fmt;
-use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::base::sorted_map::SortedMap;
+
 /// The hashes of the names of a struct's fields, with those of their values.
-pub(super) type Fields = BTreeMap<Digest, Digest>;
+pub(super) type Fields = SortedMap<Digest, Digest>;
 
 /// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
 pub(super) fn of_fields(value: &impl Serialize) -> Fields {

@@ -1,6 +1,5 @@
 //! Runs three node processes in a temporary directory and reads their events, for `demo` and `bench`.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::net::UdpSocket;
@@ -15,6 +14,7 @@ use rivven_cluster::quic::{
     Authority, Client, ClientConfig, Credentials, Environment, Identity, system_entropy,
 };
 use rivven_cluster::raft::SoftState;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
@@ -44,10 +44,10 @@ pub struct Cluster {
     wrapper: Vec<OsString>,
     folder: tempfile::TempDir,
     authority: Authority,
-    names: BTreeMap<u64, PeerName>,
+    names: SortedMap<u64, PeerName>,
     /// Address of the leader, after [`Cluster::wait_for_leader`].
     leader: Option<PeerName>,
-    processes: BTreeMap<u64, Child>,
+    processes: SortedMap<u64, Child>,
     printed: mpsc::UnboundedSender<Observed>,
     standings: mpsc::UnboundedReceiver<Observed>,
 }
@@ -75,7 +75,7 @@ impl Cluster {
         authority.write(folder.path())?;
         let (printed, standings) = mpsc::unbounded_channel();
         let names = free_addresses()?;
-        let (program, processes) = (program.to_owned(), BTreeMap::new());
+        let (program, processes) = (program.to_owned(), SortedMap::new());
         let mut cluster = Cluster {
             program,
             wrapper,
@@ -198,7 +198,7 @@ impl Cluster {
         self.names.values().map(PeerName::as_str).collect()
     }
 
-    pub fn peer_names(&self) -> BTreeMap<u64, PeerName> {
+    pub fn peer_names(&self) -> SortedMap<u64, PeerName> {
         self.names.clone()
     }
 
@@ -246,9 +246,9 @@ fn node_id(node: u64) -> Result<NodeId, Failure> {
 }
 
 /// Finds a free port for each node, below the range from which the system gives ports to clients.
-fn free_addresses() -> Result<BTreeMap<u64, PeerName>, Failure> {
+fn free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
     let mut choices = system_entropy()?.stream("demo ports", 0);
-    let mut names = BTreeMap::new();
+    let mut names = SortedMap::new();
     for node in NODES {
         let port = loop {
             let port = u16::try_from(choices.between(20_000, 32_000))?;

@@ -1,12 +1,12 @@
 //! `member`, `transfer` and `leave`: Raft membership changes and leadership transfer.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use rivven_cluster::Client;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{MemberStatus, Members, Part, PendingJoin};
 use rivven_cluster::raft::{Change, Step};
+use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
 use crate::access::{Access, id};
@@ -146,7 +146,7 @@ async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
     let Some((_, metadata)) = before else { return Ok(members) };
     let stays = |node: NodeId| members.members.iter().any(|member| member.node == node);
     for node in leavers {
-        let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut topics: SortedMap<&str, Vec<String>> = SortedMap::new();
         for (topic, number) in metadata.partitions_lost_with(node, stays) {
             topics.entry(topic).or_default().push(number.to_string());
         }

@@ -9,7 +9,7 @@
 mod payload;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 pub(crate) use self::payload::Payload;
 use super::call::Failure;
@@ -18,6 +18,7 @@ use crate::base::flow::{PIECES, Window};
 use crate::base::id::{ClusterId, PartitionId};
 use crate::base::primitives::saturating_u32;
 use crate::base::rng::Stream;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::protocol::request::Direction;
 use crate::node::{Rejection, Reply, Request};
@@ -52,14 +53,14 @@ pub(crate) struct Channel {
     last: u64,
     /// Questions that are not sent yet, and their places by their tags.
     queued: FairQueue<PartitionId, Queued>,
-    turns: BTreeMap<u64, Turn>,
+    turns: SortedMap<u64, Turn>,
     /// Questions that were sent and have no answer.
-    open: BTreeMap<u64, Open>,
+    open: SortedMap<u64, Open>,
     /// Number of the urgent ones among them.
     urgent: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
     backlog: usize,
-    calls: BTreeMap<u64, Call>,
+    calls: SortedMap<u64, Call>,
     window: Window,
     /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
     replied_bytes: usize,
@@ -108,11 +109,11 @@ impl Channel {
             mailbox: None,
             last: 0,
             queued: FairQueue::default(),
-            turns: BTreeMap::new(),
-            open: BTreeMap::new(),
+            turns: SortedMap::new(),
+            open: SortedMap::new(),
             urgent: 0,
             backlog: 0,
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
             window: Window::default(),
             replied_bytes: 0,
             is_behind: false,

@@ -30,7 +30,7 @@ mod keys;
 mod share;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -44,6 +44,7 @@ use crate::application::kv::{
 use crate::base::id::{LogIndex, Offset};
 use crate::base::knobs::Knob;
 use crate::base::machine::Machine;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 pub use self::deliveries::GroupRecords;
@@ -162,16 +163,16 @@ pub struct Group {
     now: Instant,
     partitions: u32,
     /// All members with the index at which they joined, as of the index `seen`.
-    members: BTreeMap<Bytes, (LogIndex, GroupMember)>,
+    members: SortedMap<Bytes, (LogIndex, GroupMember)>,
     seen: LogIndex,
     watch: Watch,
     share: Option<Rebalance>,
-    owned: BTreeMap<u32, Owned>,
+    owned: SortedMap<u32, Owned>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
-    revoked: BTreeMap<u32, Instant>,
+    revoked: SortedMap<u32, Instant>,
     deliveries: Deliveries,
     /// Positions after processed records that are not committed yet. They are committed at `commit_at`.
-    finished: BTreeMap<u32, RecordPosition>,
+    finished: SortedMap<u32, RecordPosition>,
     commit_at: Instant,
     /// Whether the transaction in flight has such positions.
     is_storing: bool,
@@ -230,14 +231,14 @@ impl Group {
             settings,
             now,
             partitions,
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             seen: LogIndex::default(),
             watch: Watch::NeedsScan,
             share: None,
-            owned: BTreeMap::new(),
-            revoked: BTreeMap::new(),
+            owned: SortedMap::new(),
+            revoked: SortedMap::new(),
             deliveries: Deliveries::default(),
-            finished: BTreeMap::new(),
+            finished: SortedMap::new(),
             commit_at: now,
             is_storing: false,
             commit_from: 0,
@@ -390,7 +391,7 @@ impl Group {
 
     fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
         if let Step::ReadingPositions(numbers) = &self.step {
-            let mut entries: BTreeMap<Bytes, Entry> = page.entries.into_iter().collect();
+            let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
             let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
             let read = keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next| key < next));
             let read = read.map(|(number, key)| (number, entries.remove(&key))).collect();
@@ -406,7 +407,7 @@ impl Group {
                 return Ok(());
             }
             if self.seen <= page.at {
-                self.members = BTreeMap::new();
+                self.members = SortedMap::new();
                 self.seen = page.at;
                 self.share = None;
                 page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
@@ -478,7 +479,7 @@ impl Group {
             // The watch may lag behind the transactions of this member.
             own.partitions = self.owned.keys().copied().collect();
             let joined = *joined;
-            let by_age: BTreeMap<_, _> =
+            let by_age: SortedMap<_, _> =
                 self.members.values().map(|(at, member)| (*at, &member.partitions)).collect();
             let owned: Vec<&BTreeSet<u32>> = by_age.values().copied().collect();
             let share = share(self.partitions, &owned, by_age.range(..joined).count());

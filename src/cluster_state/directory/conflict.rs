@@ -1,12 +1,11 @@
 //! Detects conflicting member addresses. Each node's configuration looks valid alone, so only the cluster can detect
 //! them.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::Directory;
 use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of conflicts in a status.
 const SHOWN_MAX: usize = 8;
@@ -72,7 +71,7 @@ impl Directory {
     pub fn conflicts(&self) -> Vec<AddressConflict> {
         let members = || self.iter().map(|(node, listing)| (node, &listing.address));
         let remote = members().find(|(_, address)| !address.is_local());
-        let mut earlier = BTreeMap::new();
+        let mut earlier = SortedMap::new();
         let conflicts = members().filter_map(|member| {
             let shared = earlier.insert(member.1, member).and_then(|first| conflict(first, member));
             let is_local = member.1.is_local();

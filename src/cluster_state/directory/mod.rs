@@ -10,11 +10,10 @@
 
 mod conflict;
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, PeerName, Token};
+use crate::base::sorted_map::SortedMap;
 
 pub use self::conflict::AddressConflict;
 
@@ -32,7 +31,7 @@ pub struct Listing {
 
 /// The directory entries of all members, by node ID. An entry may be added shortly before its node becomes a member.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Directory(BTreeMap<NodeId, Listing>);
+pub struct Directory(SortedMap<NodeId, Listing>);
 
 impl Directory {
     /// Returns the entry of `node`.

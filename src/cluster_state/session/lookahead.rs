@@ -3,12 +3,11 @@
 //! Whether a session is open depends only on the times and tickets in the log, not on the state machine. So a lease need
 //! not be lost while its renewal waits behind slow commands or a long query.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, LEASES_MAX, Record, Sessions, Ticket};
 use crate::base::id::LogIndex;
+use crate::base::sorted_map::SortedMap;
 
 /// What some committed entries will do to the session table. It is valid from feature level
 /// [`SESSIONS_END`](super::SESSIONS_END) on, where no session is evicted.
@@ -19,7 +18,7 @@ pub(crate) struct Lookahead {
     /// Latest time in these entries.
     time: ClusterTime,
     /// Time until which each of their sessions is certainly open; `None` if one of them ends it.
-    ends: BTreeMap<LogIndex, Option<ClusterTime>>,
+    ends: SortedMap<LogIndex, Option<ClusterTime>>,
 }
 
 impl Lookahead {

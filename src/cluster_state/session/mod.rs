@@ -68,7 +68,6 @@ mod stamp;
 
 use core::time::Duration;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -88,6 +87,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::saturating_u64;
 use crate::base::shared_map::SharedMap;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{codec, payload};
 use crate::cluster_state::directory::Listing;
 use crate::partition::metadata::{self, Delta, Outcome, Refusal};
@@ -435,7 +435,7 @@ pub(crate) struct Session {
     ends: ClusterTime,
     /// Lowest number that may still be executed or answered.
     oldest: u64,
-    answers: BTreeMap<u64, StoredAnswer>,
+    answers: SortedMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
     bytes: usize,
 }
@@ -607,7 +607,7 @@ impl Sessions {
         }
         let ends = self.time.after(Duration::from_millis(lifetime));
         self.by_end.insert((ends, id), ());
-        let session = Session { lifetime, ends, oldest: 0, answers: BTreeMap::new(), bytes: 0 };
+        let session = Session { lifetime, ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
         self.open.insert(id, Arc::new(session));
         if let Some(stamp) = stamp {
             self.owners.insert(id, stamp.caller);
@@ -688,8 +688,8 @@ impl Session {
 
     fn forget_below(&mut self, oldest: u64) {
         self.oldest = self.oldest.max(oldest);
-        while let Some(first) = self.answers.first_entry().filter(|first| *first.key() < self.oldest) {
-            self.bytes -= first.remove().answer.len();
+        while let Some((_, first)) = self.answers.pop_first_if(|number, _| *number < self.oldest) {
+            self.bytes -= first.answer.len();
         }
     }
 }

@@ -9,7 +9,6 @@ use core::fmt::{self, Write as _};
 use core::net::SocketAddr;
 use core::time::Duration;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
@@ -19,6 +18,7 @@ use crate::application::access::PolicyError;
 use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
 use crate::cluster_state::session::{Proposal, Release, Termination};
 use crate::node::backup::data::ExportRequest;
@@ -71,7 +71,7 @@ struct Window {
 
 /// The rate limits of one node.
 #[derive(Debug, Default)]
-pub(crate) struct AuditLog(Mutex<BTreeMap<(Option<Principal>, Kind), Window>>);
+pub(crate) struct AuditLog(Mutex<SortedMap<(Option<Principal>, Kind), Window>>);
 
 impl AuditLog {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.

@@ -12,7 +12,6 @@
 //! The pinned data belongs to the jobs. The node keeps only the sessions, and a replay finds the fragments among its inputs.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use super::data::{Export, ExportRequest, ExportResult, Source};
 use crate::base::codec;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::{lock, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Rejection;
 use crate::node::context::Context;
@@ -42,7 +42,7 @@ const PART_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The exports in progress, by the random ID that each client has chosen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Exports(BTreeMap<u64, Session>);
+pub(in crate::node) struct Exports(SortedMap<u64, Session>);
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Session {

@@ -4,11 +4,11 @@
 //! every node begins the next round when it has applied half of it.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::application::state_machine::stored::{DatabaseReader, Resources, disk_cost};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Problem;
 
@@ -23,7 +23,7 @@ pub(in crate::node) struct DatabaseStatus {
     unmeasured: u64,
     since_round: u64,
     /// Time of the last read of each kind, if it has failed.
-    failures: BTreeMap<DatabaseReader, Instant>,
+    failures: SortedMap<DatabaseReader, Instant>,
 }
 
 impl DatabaseStatus {

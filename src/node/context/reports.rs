@@ -1,10 +1,9 @@
 //! The latest [`Fitness`] of each member.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::protocol::fitness::Fitness;
 
@@ -12,13 +11,13 @@ use crate::node::protocol::fitness::Fitness;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reports {
     /// Each report, with the time until which it counts.
-    pub(super) latest: BTreeMap<NodeId, (Fitness, Instant)>,
+    pub(super) latest: SortedMap<NodeId, (Fitness, Instant)>,
     /// Time until which the state machine of each member counts as behind, if the member sends no report.
-    pub(super) behind: BTreeMap<NodeId, Instant>,
+    pub(super) behind: SortedMap<NodeId, Instant>,
     /// Time until which such a member counts as lacking its state, because it has asked for a piece.
-    pub(super) fetching: BTreeMap<NodeId, Instant>,
+    pub(super) fetching: SortedMap<NodeId, Instant>,
     /// Length of the longest command that each member accepts. It counts while the member reports a full disk.
-    pub(super) command_limits: BTreeMap<NodeId, u64>,
+    pub(super) command_limits: SortedMap<NodeId, u64>,
     /// Commit index at the last review of the leadership. A follower that has it is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }

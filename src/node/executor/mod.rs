@@ -37,7 +37,7 @@ mod loan;
 pub(super) mod task;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +47,7 @@ use super::requests::replies::{Backlog, Query, Repeated};
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Lookahead;
 use crate::node::protocol::job::JobId;
@@ -113,7 +114,7 @@ pub(super) struct Executor {
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     debt: Duration,
     /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
-    frozen: BTreeMap<JobId, (RequestId, LogIndex)>,
+    frozen: SortedMap<JobId, (RequestId, LogIndex)>,
     last_frozen: u64,
     /// A committed index that is not applied yet, and the time at which it could first have been.
     pursued: Option<(LogIndex, Instant)>,

@@ -9,12 +9,13 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::readiness::send_probe;
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -44,11 +45,11 @@ pub(in crate::node) struct Diagnosis {
     writes: [Duration; 3],
     /// Time at which the last one has completed.
     written_at: Instant,
-    peers: BTreeMap<NodeId, Symptoms>,
+    peers: SortedMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready: u32,
     /// Reviews for which each member has been suspended.
-    suspended: BTreeMap<NodeId, u32>,
+    suspended: SortedMap<NodeId, u32>,
     problems: Vec<Problem>,
 }
 

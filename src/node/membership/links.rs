@@ -19,11 +19,12 @@
 //! to an unreached temporary peer.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{LinkState, Output, PeerStatus};
 
@@ -40,18 +41,23 @@ pub(in crate::node) struct Links {
     /// Configured addresses.
     listed: BTreeSet<PeerName>,
     /// Last state of each link, and the ID of the node that last answered there.
-    all: BTreeMap<PeerName, (Option<NodeId>, LinkState)>,
+    all: SortedMap<PeerName, (Option<NodeId>, LinkState)>,
     /// Temporary peers, each with its address and the time at which it expires.
-    temporary_peers: BTreeMap<NodeId, (PeerName, Instant)>,
+    temporary_peers: SortedMap<NodeId, (PeerName, Instant)>,
     /// Links that lead to the wrong node, each with the time at which it is dialled again.
-    misdirected: BTreeMap<PeerName, Instant>,
+    misdirected: SortedMap<PeerName, Instant>,
 }
 
 impl Links {
     /// Creates the links to the configured addresses, which the driver dials by itself.
     pub(in crate::node) fn start(listed: &BTreeSet<PeerName>) -> Links {
         let all = listed.iter().map(|name| (name.clone(), (None, not_yet()))).collect();
-        Links { listed: listed.clone(), all, temporary_peers: BTreeMap::new(), misdirected: BTreeMap::new() }
+        Links {
+            listed: listed.clone(),
+            all,
+            temporary_peers: SortedMap::new(),
+            misdirected: SortedMap::new(),
+        }
     }
 
     /// Returns the address at which `node` answered last.

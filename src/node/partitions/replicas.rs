@@ -7,7 +7,7 @@
 //!                                       └─ Read, Reply ─► driver
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use super::controller::Control;
 use crate::application::access::{Access, Sender};
 use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::lineage::{LINEAGE, draw_id};
 use crate::cluster_state::session::{ControlEntry, Ordered};
@@ -66,8 +67,8 @@ pub(in crate::node) struct ReplicaHost {
 /// The sender of each request that may wait for records, whose access can end meanwhile.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Readers {
-    exchanges: BTreeMap<RequestId, Arc<Sender>>,
-    single: BTreeMap<RequestId, (Arc<Sender>, PartitionId)>,
+    exchanges: SortedMap<RequestId, Arc<Sender>>,
+    single: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
 
 impl Readers {

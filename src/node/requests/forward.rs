@@ -10,12 +10,13 @@
 //!
 //! With access control, the leader must know each caller, so each proposal of a batch has its sender.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{BootId, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -37,12 +38,12 @@ const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 pub(in crate::node) struct Forwards {
     last_call: u64,
     /// Forwarded proposals by call number: request to answer, leader, and deadline.
-    sent: BTreeMap<u64, (RequestId, NodeId, Instant)>,
+    sent: SortedMap<u64, (RequestId, NodeId, Instant)>,
     /// Proposals to forward with the next drain, to the leader and in the term of `bound_for`.
     leaving: Vec<(CallId, Submitted)>,
     bound_for: Option<(NodeId, Term)>,
     /// Call numbers that were received in a term, for each store of a node, with its last known boot number.
-    heard: (Term, BTreeMap<Store, (BootId, BTreeSet<u64>)>),
+    heard: (Term, SortedMap<Store, (BootId, BTreeSet<u64>)>),
 }
 
 /// A node, and the upper half of its boot numbers. A node that has lost its store draws a new boot number, which may be lower.
@@ -52,7 +53,7 @@ impl Forwards {
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
     pub(in crate::node) fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
         if self.heard.0 != term {
-            self.heard = (term, BTreeMap::new());
+            self.heard = (term, SortedMap::new());
         }
         let (boot, numbers) = self.heard.1.entry((from, call.boot.value() >> 32)).or_default();
         if *boot > call.boot {

@@ -1,7 +1,5 @@
 //! Proposals at the leader, from their admission until their entries are applied and their callers answered.
 
-use std::collections::BTreeMap;
-
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +10,7 @@ use super::turns::Turns;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, Proposal};
 use crate::node::compat;
@@ -35,14 +34,14 @@ pub(in crate::node) struct Proposals {
     pub(in crate::node) turns: Turns,
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index, with the term in which they were appended.
-    appended: BTreeMap<LogIndex, (Term, RequestId)>,
+    appended: SortedMap<LogIndex, (Term, RequestId)>,
     /// Time until which this former leader waits for its successor to commit them.
     awaits_until: Option<Instant>,
     /// Whether the databases were full at the last step.
     was_full: bool,
     last_foreign: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
-    foreign: BTreeMap<RequestId, (NodeId, CallId)>,
+    foreign: SortedMap<RequestId, (NodeId, CallId)>,
 }
 
 impl Proposals {

@@ -9,12 +9,13 @@
 //! database has yet to measure its disk again.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, RequestId};
 use crate::base::primitives::saturating_u32;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::protocol::request::Submitted;
@@ -32,14 +33,14 @@ const WINDOW_MIN: usize = 2;
 pub(in crate::node) struct Throttle {
     held: VecDeque<(Instant, RequestId, Submitted)>,
     /// Commands that were let through, and are not answered yet, with the disk space that each may take, and its sum.
-    released: BTreeMap<RequestId, u64>,
+    released: SortedMap<RequestId, u64>,
     released_cost: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
     /// Recent time of the state machine, and the commands that it has applied in it, in 1/16. Both decay.
     spent: (Duration, u32),
     /// Followers whose state machines are behind, and the time until which that counts.
-    behind: BTreeMap<NodeId, Instant>,
+    behind: SortedMap<NodeId, Instant>,
 }
 
 impl Throttle {

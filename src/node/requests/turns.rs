@@ -5,13 +5,13 @@
 //! that has been retried for longest.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::codec;
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
 
@@ -26,7 +26,7 @@ const WAITING_MAX: usize = 64;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Turns {
     /// Times of the first and the last rejection, by the [number](identify) of the proposal.
-    waiting: BTreeMap<u64, (Instant, Instant)>,
+    waiting: SortedMap<u64, (Instant, Instant)>,
 }
 
 impl Turns {

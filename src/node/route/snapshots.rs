@@ -1,12 +1,11 @@
 //! Passes snapshots between the state machine, the transfers, the disk and Raft.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use crate::application::state_machine::{Decoder, StateMachine, catch_panic};
 use crate::base::id::{NodeId, Term};
 use crate::base::machine::Machine;
+use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
 use crate::node::executor::TaskKind;
@@ -113,7 +112,7 @@ impl<S: StateMachine> Node<S> {
             Some(SnapshotTask::Saving(snapshot)) => {
                 let running = self.state.tracker.active_members(&self.cx);
                 let progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
-                let mut needed: BTreeMap<_, _> =
+                let mut needed: SortedMap<_, _> =
                     progress.filter(|(node, _)| running.contains(node)).collect();
                 // Raft does not know of the first snapshot of a joining node.
                 needed.extend(self.state.transfers.receivers().map(|(node, at)| (node, at.next())));
@@ -261,7 +260,7 @@ impl<S: StateMachine> Node<S> {
             transfer_done(&mut self.cx, from, term, &snapshot);
             self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
             self.state.snapshots.task = None;
-            self.state.snapshots.keep_own(&mut self.cx, snapshot, &BTreeMap::new());
+            self.state.snapshots.keep_own(&mut self.cx, snapshot, &SortedMap::new());
             return self.state.reads.serve(&mut self.cx);
         }
         let ((from, term), Ok(())) = self.admit_received((*from, *term), snapshot) else { return };

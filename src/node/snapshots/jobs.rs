@@ -4,7 +4,7 @@
 //! A job returns bytes, which are an input of the node. What it computes beside them only saves time: if it is missing, as in a
 //! replay, the node computes the same itself.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::{Bytes, BytesMut};
@@ -14,6 +14,7 @@ use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 use crate::base::effort;
 use crate::base::primitives::{lock, to_u64};
+use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::ledger::ClusterState;
 use crate::node::backup::data::Export;
 use crate::node::context::work::Work;
@@ -34,7 +35,7 @@ pub(in crate::node) struct Jobs {
     /// The database of a state on disk.
     pub(in crate::node) database: Option<DatabaseHandle>,
     /// The data of the [exports](crate::node::backup::exports) in progress.
-    pub(in crate::node) exports: BTreeMap<u64, Arc<Mutex<Export>>>,
+    pub(in crate::node) exports: SortedMap<u64, Arc<Mutex<Export>>>,
     /// Checksums of the snapshot in progress, and of the latest one.
     next_checksum: Arc<OnceLock<u64>>,
     checksum: Option<u64>,

@@ -25,7 +25,6 @@ pub(super) mod state_transfer;
 pub(super) mod transfer;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -37,6 +36,7 @@ use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::primitives::to_u64;
 use crate::base::ration::Ration;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
@@ -301,7 +301,7 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         snapshot: Snapshot,
-        needed: &BTreeMap<NodeId, LogIndex>,
+        needed: &SortedMap<NodeId, LogIndex>,
     ) {
         let is_newer = cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < snapshot.at.index);
         if !is_newer {
@@ -414,7 +414,7 @@ fn entries_to_retain(
     cx: &Context,
     raft: &raft::Raft,
     snapshot: &Snapshot,
-    needed: &BTreeMap<NodeId, LogIndex>,
+    needed: &SortedMap<NodeId, LogIndex>,
 ) -> u64 {
     let (end, limits) = (snapshot.at.index, cx.config.limits);
     let usual = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);

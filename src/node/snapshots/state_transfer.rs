@@ -27,7 +27,6 @@
 //! contains only committed entries, so a stalled leader commits up to such a copy, and can then build the snapshot for it.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -39,6 +38,7 @@ use crate::application::state_machine::stored::{
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Event;
 use crate::node::context::Context;
@@ -74,9 +74,9 @@ pub(in crate::node) struct StateTransfer {
     /// Number of the last request.
     number: u64,
     /// Nodes for which a job is reading a piece, with the numbers of their requests.
-    serving: BTreeMap<NodeId, u64>,
+    serving: SortedMap<NodeId, u64>,
     /// Number of the last request of each node that has got a piece.
-    served: BTreeMap<NodeId, u64>,
+    served: SortedMap<NodeId, u64>,
 }
 
 /// A transfer to this node.

@@ -18,7 +18,6 @@
 //! the chunks when its log has passed the snapshot.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,6 +27,7 @@ use crate::base::flow::Window;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::formation::FormationState;
 use crate::node::context::Context;
@@ -98,7 +98,7 @@ struct Incoming {
     meta: SnapshotMeta,
     state: Received,
     /// Parts that have overtaken an earlier one, by offset.
-    early: BTreeMap<u64, SnapshotChunk>,
+    early: SortedMap<u64, SnapshotChunk>,
 }
 
 /// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
@@ -131,10 +131,8 @@ impl Incoming {
             return;
         }
         self.early.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
-        while let Some(first) = self.early.first_entry().filter(|first| *first.key() <= self.state.length) {
-            if let (offset, piece) = first.remove_entry()
-                && offset == self.state.length
-            {
+        while let Some((offset, piece)) = self.early.pop_first_if(|offset, _| *offset <= self.state.length) {
+            if offset == self.state.length {
                 self.state.push(piece);
             }
         }
@@ -154,10 +152,10 @@ struct Chunk {
 /// Snapshot transfers from and to this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Transfers {
-    outgoing: BTreeMap<NodeId, Outgoing>,
+    outgoing: SortedMap<NodeId, Outgoing>,
     incoming: Option<Incoming>,
     /// Nodes that join the cluster, with the index that this leader had applied when it learned of their admission.
-    admitted: BTreeMap<NodeId, LogIndex>,
+    admitted: SortedMap<NodeId, LogIndex>,
 }
 
 impl Transfers {
@@ -343,7 +341,7 @@ impl Transfers {
             from,
             meta: meta.clone(),
             state: Received::default(),
-            early: BTreeMap::new(),
+            early: SortedMap::new(),
         });
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.

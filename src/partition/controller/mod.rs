@@ -70,7 +70,7 @@ mod verdict;
 mod watch;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -94,6 +94,7 @@ use self::watch::Watch;
 use super::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
 use crate::base::id::{LogIndex, NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 /// Timeouts and limits of the controller. All nodes of a cluster should use the same values.
@@ -237,10 +238,10 @@ pub struct Controller {
     since: Instant,
     /// Time of the last review.
     reviewed: Instant,
-    watches: BTreeMap<NodeId, Watch>,
+    watches: SortedMap<NodeId, Watch>,
     /// Commands in progress, each with the time after which it may be proposed again, and the index up to which the
     /// leader's log contains it.
-    in_progress: BTreeMap<Subject, (Instant, LogIndex)>,
+    in_progress: SortedMap<Subject, (Instant, LogIndex)>,
     /// Times of recent fencings of nodes that seemed gone.
     fences: VecDeque<Instant>,
     is_braking: bool,
@@ -258,8 +259,8 @@ impl Controller {
             settings,
             since: now,
             reviewed: now,
-            watches: BTreeMap::new(),
-            in_progress: BTreeMap::new(),
+            watches: SortedMap::new(),
+            in_progress: SortedMap::new(),
             fences: VecDeque::new(),
             is_braking: false,
             examined: None,

@@ -4,13 +4,14 @@
 //! all its parts are submitted. If it loses leadership before that, its successor cancels the incomplete plan after a
 //! timeout, and creates a new one if necessary.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::search::{Search, SearchState, have_replicas, plan_evacuation};
 use super::{Controller, NodeObservation, Subject};
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::{saturating_u32, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, NodeState, PLAN_PART, PlanPart};
 use crate::partition::planner::{Change, steps};
@@ -334,7 +335,7 @@ fn schedule_part(
         let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
         Some((partition, partition.adding().collect::<Vec<NodeId>>(), min_in_sync))
     };
-    let seen: BTreeMap<PartitionId, _> =
+    let seen: SortedMap<PartitionId, _> =
         changes.iter().filter_map(|change| Some((change.partition, looks(change.partition)?))).collect();
     let now = |id: PartitionId| {
         let (partition, adding, min_in_sync) = seen.get(&id)?;

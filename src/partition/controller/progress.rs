@@ -1,12 +1,13 @@
 //! Progress of the controller in making, submitting and executing a plan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::search::SearchState;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::knobs::Knob;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, PlanId, Refusal};
 use crate::partition::planner::Change;
@@ -33,7 +34,7 @@ pub(super) struct Moves {
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
     /// Partitions whose reassignment was rejected in the current plan, with the epoch of the record at that time.
-    pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
+    pub(super) refused: SortedMap<PartitionId, PartitionEpoch>,
     /// Progress of the execution: the plan, whether it is being canceled, and the number of changes that are finished.
     pub(super) passed: (PlanId, bool, usize),
     /// Time since which the plan waits for an unavailable node.
@@ -52,7 +53,7 @@ impl Moves {
             given_up: BTreeSet::new(),
             absent: BTreeSet::new(),
             superseded: BTreeSet::new(),
-            refused: BTreeMap::new(),
+            refused: SortedMap::new(),
             passed: (PlanId::default(), false, 0),
             waits_since: None,
             foreign_plan: None,
@@ -101,5 +102,5 @@ pub(super) struct Redundancy {
     /// Last partition that was examined.
     pub(super) after: Option<PartitionId>,
     /// The partitions of which each node has damaged records, and the time until which that report counts.
-    pub(super) damaged: BTreeMap<NodeId, (BTreeSet<PartitionId>, Instant)>,
+    pub(super) damaged: SortedMap<NodeId, (BTreeSet<PartitionId>, Instant)>,
 }

@@ -5,13 +5,14 @@
 
 use core::ops::Bound;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::moves::{cancellation, is_active};
 use super::search::SearchState;
 use super::{Controller, NodeObservation, Subject};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::{to_u64, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{Command, Metadata, NodeRecord, Partition};
 
@@ -24,8 +25,8 @@ const EXAMINED_MAX: usize = 256;
 #[derive(Default)]
 struct Copies {
     total: usize,
-    from: BTreeMap<NodeId, u32>,
-    to: BTreeMap<NodeId, u32>,
+    from: SortedMap<NodeId, u32>,
+    to: SortedMap<NodeId, u32>,
 }
 
 impl Copies {
@@ -103,8 +104,9 @@ impl Controller {
     ) -> Option<Command> {
         let (partition, spec) = (metadata.partition(id)?, &metadata.topic(id.topic)?.spec);
         let (limits, leader) = (self.settings.limits, partition.leader?);
-        let is_busy =
-            |counts: &BTreeMap<NodeId, u32>, node| counts.get(&node).is_some_and(|it| *it >= limits.per_node);
+        let is_busy = |counts: &SortedMap<NodeId, u32>, node| {
+            counts.get(&node).is_some_and(|it| *it >= limits.per_node)
+        };
         if copies.total >= to_usize(limits.total)
             || is_busy(&copies.from, leader)
             || self.is_damaged(id, partition)

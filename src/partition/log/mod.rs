@@ -22,7 +22,7 @@
 mod summaries;
 
 use core::ops::Range;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,7 @@ use super::replica::producers::Producers;
 use super::retention::Chunks;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 
 /// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
@@ -139,7 +140,7 @@ pub struct Read {
 /// Equality compares only the logs, and ignores the disk space.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Logs<T> {
-    all: BTreeMap<PartitionId, Log<T>>,
+    all: SortedMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
     /// Bytes that Raft entries may take on a full disk, if the store knows that.
@@ -220,7 +221,7 @@ impl<T> Entry<T> {
 impl<T> Default for Logs<T> {
     fn default() -> Logs<T> {
         Logs {
-            all: BTreeMap::new(),
+            all: SortedMap::new(),
             room: Room::default(),
             summaries: None,
             room_for_entries: None,

@@ -5,17 +5,16 @@
 //!
 //! A placeholder for lost records has no payload. It is a run of its own, so that a repair can replace it.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Stored, What};
 use crate::base::id::{Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 
 /// The runs of each log, by ascending offsets.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Summaries(BTreeMap<PartitionId, Vec<Stored>>);
+pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
 impl Summaries {
     pub(super) fn of(all: Vec<Stored>) -> Summaries {

@@ -62,7 +62,7 @@ mod survivor;
 mod topics;
 
 use core::ops::Bound;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
@@ -78,6 +78,7 @@ pub use self::survivor::Holding;
 pub use self::topics::Topic;
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of partitions that the metadata can hold. Leaders enforce the lower [`PARTITIONS_ACCEPTED`].
 pub const PARTITIONS_MAX: usize = 1_000_000;
@@ -118,13 +119,13 @@ pub enum Delta {
 pub struct Metadata {
     state: State,
     /// Partitions of which each node has a replica; derived.
-    of_node: BTreeMap<NodeId, BTreeSet<PartitionId>>,
+    of_node: SortedMap<NodeId, BTreeSet<PartitionId>>,
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
     /// Partitions with fewer replicas than their topics ask for; derived.
     short: Short,
     /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
-    lagging: BTreeMap<NodeId, usize>,
+    lagging: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
     partitions: usize,
     /// Changes made by the command in progress.
@@ -135,10 +136,10 @@ pub struct Metadata {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct State {
     feature_level: u16,
-    nodes: BTreeMap<NodeId, NodeRecord>,
+    nodes: SortedMap<NodeId, NodeRecord>,
     /// Shared with copies that wait to be serialized, so that a copy is cheap.
-    topics: BTreeMap<TopicId, Arc<Topic>>,
-    names: BTreeMap<String, TopicId>,
+    topics: SortedMap<TopicId, Arc<Topic>>,
+    names: SortedMap<String, TopicId>,
     /// Shared for the same reason.
     plan: Option<Arc<ActivePlan>>,
     /// Latest plan, even if it has ended. So a repeated first part of that plan does not start it again.
@@ -175,18 +176,18 @@ impl Default for Metadata {
     fn default() -> Metadata {
         let state = State {
             feature_level: FEATURE_LEVEL_FIRST,
-            nodes: BTreeMap::new(),
-            topics: BTreeMap::new(),
-            names: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            topics: SortedMap::new(),
+            names: SortedMap::new(),
             plan: None,
             last_plan: None,
         };
         Metadata {
             state,
-            of_node: BTreeMap::new(),
+            of_node: SortedMap::new(),
             leaderless: BTreeSet::new(),
             short: Short::default(),
-            lagging: BTreeMap::new(),
+            lagging: SortedMap::new(),
             partitions: 0,
             deltas: Vec::new(),
         }
@@ -272,7 +273,7 @@ impl Metadata {
             feature_level: *feature_level,
             nodes: nodes.clone(),
             topics: topics.clone(),
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
             plan: plan.clone(),
             last_plan: *last_plan,
         })

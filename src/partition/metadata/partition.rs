@@ -10,12 +10,13 @@
 //! 4. Epochs: the partition epoch is incremented, and so is the leader epoch if the leader changed or a replica was
 //!    removed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::Recovery;
 use crate::base::id::{LeaderEpoch, NodeId, PartitionEpoch};
+use crate::base::sorted_map::SortedMap;
 
 /// Highest valid epoch. No log is long enough to reach a higher one, so a record that has one is not from this cluster.
 const EPOCH_MAX: u64 = u64::MAX / 2;
@@ -127,14 +128,14 @@ impl Partition {
     }
 
     /// Adds this partition to the number of partitions for which each node lags.
-    pub(super) fn count_lagging(&self, counts: &mut BTreeMap<NodeId, usize>) {
+    pub(super) fn count_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging() {
             *counts.entry(node).or_default() += 1;
         }
     }
 
     /// Undoes [`count_lagging`](Partition::count_lagging).
-    pub(super) fn uncount_lagging(&self, counts: &mut BTreeMap<NodeId, usize>) {
+    pub(super) fn uncount_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging() {
             let left = counts.remove(&node).unwrap_or_default().saturating_sub(1);
             counts.extend((left > 0).then_some((node, left)));

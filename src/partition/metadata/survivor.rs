@@ -9,7 +9,7 @@
 //! A topic keeps its replication factor, so the controller copies its partitions to new nodes. Until then a partition
 //! may have fewer replicas than `min_in_sync`, and commits records with the replicas that it has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use super::{FenceReason, Metadata, NodeRecord, NodeState, Partition, Why};
 use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
 };
+use crate::base::sorted_map::SortedMap;
 
 /// How complete a node's copy of a partition is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -136,7 +137,7 @@ impl Metadata {
             ..known
         };
         state.nodes =
-            known.map(|known| (survivor, begins_anew(known))).into_iter().collect::<BTreeMap<_, _>>();
+            known.map(|known| (survivor, begins_anew(known))).into_iter().collect::<SortedMap<_, _>>();
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {
                 partition.keep_only(at, survivor);

@@ -5,13 +5,13 @@
 //! others may change.
 
 use core::cmp::Ordering;
-use std::collections::BTreeMap;
 
 use super::super::hash;
 use super::{Change, Placement, PlanError, PlanNode, PlanNodeState};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::{to_u64, to_usize};
+use crate::base::sorted_map::SortedMap;
 
 /// Marks an empty slot.
 pub(super) const NO_NODE: u32 = u32::MAX;
@@ -106,7 +106,7 @@ impl<'a> Board<'a> {
     /// Reads the current replicas of all partitions.
     fn read(&mut self, order: &[usize]) -> Result<(), PlanError> {
         let lookup = Lookup::new(&self.node_entries);
-        let mut caps = BTreeMap::new();
+        let mut caps = SortedMap::new();
         let mut before: Option<PartitionId> = None;
         let mut topic = 0;
         for source in order.iter().copied() {
@@ -351,11 +351,11 @@ fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
 fn node_entry(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
     let mut sorted: Vec<&PlanNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.id);
-    let names: BTreeMap<&str, ()> =
+    let names: SortedMap<&str, ()> =
         nodes.iter().filter_map(|node| Some((node.rack.as_deref()?, ()))).collect();
     let empty = |name: &str| Rack { hash: hash::node(name), takers: Vec::new(), nodes: 0 };
     let mut racks: Vec<Rack> = names.keys().map(|name| empty(name)).chain([empty("")]).collect();
-    let number: BTreeMap<&str, usize> =
+    let number: SortedMap<&str, usize> =
         names.keys().enumerate().map(|(number, name)| (*name, number)).collect();
     let mut node_entries: Vec<NodeEntry> = Vec::with_capacity(nodes.len());
     for node in sorted {

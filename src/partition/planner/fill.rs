@@ -9,12 +9,13 @@
 //! more than twice its share of a topic, as long as another node can take the replica.
 
 use core::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use super::super::hash;
 use super::board::{Board, NO_NODE};
 use super::quota::Levels;
 use crate::base::primitives::to_usize;
+use crate::base::sorted_map::SortedMap;
 
 /// Replicas that could not be placed by a direct move.
 #[derive(Default)]
@@ -254,7 +255,7 @@ fn is_below_twice(count: u64, total: u64, weight: u32, weights: u64) -> bool {
 
 /// Number of replicas of each topic on each node that is below its quota.
 struct Spread {
-    counts: BTreeMap<(u32, u32), u64>,
+    counts: SortedMap<(u32, u32), u64>,
     /// Number of replicas of each topic, by its number.
     totals: Vec<u64>,
     weights: u64,
@@ -262,7 +263,7 @@ struct Spread {
 
 impl Spread {
     fn of(board: &Board<'_>, takers: &NodesBelowQuota) -> Spread {
-        let mut spread = Spread { counts: BTreeMap::new(), totals: Vec::new(), weights: weights(board) };
+        let mut spread = Spread { counts: SortedMap::new(), totals: Vec::new(), weights: weights(board) };
         let mut misses = vec![false; board.node_entries.len()];
         let waiting = takers.queues.iter().flat_map(BinaryHeap::iter);
         for (_, _, node) in waiting {

@@ -12,10 +12,10 @@
 //! All arithmetic is in integers: a share is a number of replicas times a weight, divided by the sum of the weights.
 
 use core::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use super::board::{Board, NO_NODE};
 use crate::base::primitives::{saturating_u32, to_usize};
+use crate::base::sorted_map::SortedMap;
 
 /// Current and intended amount of each node: replicas or leaderships.
 pub(super) struct Levels {
@@ -145,7 +145,7 @@ impl Bounds {
         let takers: Vec<u32> = board.racks.iter().map(|rack| saturating_u32(rack.takers.len())).collect();
         // Rows of one shape take the same number of replicas from each rack. So they are counted instead of processed
         // one by one.
-        let mut shapes = BTreeMap::new();
+        let mut shapes = SortedMap::new();
         for row in &board.rows {
             let slots = board.slots_of(row);
             let kept = slots.iter().filter(|node| **node != NO_NODE && !board.takes(**node));
@@ -156,7 +156,7 @@ impl Bounds {
             *shapes.entry((wanted, row.rack_cap)).or_insert(0) += 1;
             // Each replica that stays on an unavailable node reduces what its rack can take by one, unless the rack has
             // room to spare.
-            let mut used = BTreeMap::new();
+            let mut used = SortedMap::new();
             for node in kept {
                 let rack = board.rack_of(*node);
                 let most = wanted.min(takers[rack]);
@@ -242,7 +242,7 @@ fn hand_out(
     total: u64,
     rack: impl Fn(&Recipient) -> (usize, u64),
 ) {
-    let mut in_rack = BTreeMap::new();
+    let mut in_rack = SortedMap::new();
     let mut left = total;
     for (taker, share) in shares {
         let node = to_usize(taker.node);

@@ -23,12 +23,11 @@
 //! If a partition has a replica that is in neither the source nor the target of its change, another command has
 //! reassigned it. The scheduler skips such a partition and reports it as [stale](Schedule::stale).
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::Change;
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 
 /// Limits on the number of replicas that are copied concurrently.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -128,7 +127,7 @@ pub fn next<'a>(
     limits: Limits,
 ) -> Schedule {
     let mut schedule = Schedule::default();
-    let mut loads = Loads { limits, total: 0, to: BTreeMap::new(), from: BTreeMap::new() };
+    let mut loads = Loads { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
     let mut ready = Vec::new();
     let mut is_at_risk = false;
     for change in changes {
@@ -226,8 +225,8 @@ fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress {
 struct Loads {
     limits: Limits,
     total: u32,
-    to: BTreeMap<NodeId, u32>,
-    from: BTreeMap<NodeId, u32>,
+    to: SortedMap<NodeId, u32>,
+    from: SortedMap<NodeId, u32>,
 }
 
 impl Loads {

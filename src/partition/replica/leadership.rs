@@ -2,12 +2,13 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use super::io::Fetch;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::Alteration;
 
@@ -23,10 +24,10 @@ pub(super) struct Leader {
     pub(super) committed_start: Option<Offset>,
     pub(super) since: Instant,
     /// Followers that have fetched in this epoch.
-    pub(super) followers: BTreeMap<NodeId, Progress>,
+    pub(super) followers: SortedMap<NodeId, Progress>,
     /// Active followers outside the ISR.
     #[serde(default)]
-    pub(super) joiners: BTreeMap<NodeId, Joiner>,
+    pub(super) joiners: SortedMap<NodeId, Joiner>,
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
     /// accepted.
     pub(super) proposed: BTreeSet<NodeId>,
@@ -144,8 +145,8 @@ impl Leader {
             inherited_start: log.start,
             committed_start: None,
             since,
-            followers: BTreeMap::new(),
-            joiners: BTreeMap::new(),
+            followers: SortedMap::new(),
+            joiners: SortedMap::new(),
             proposed: BTreeSet::new(),
             proposal: None,
             waiting,

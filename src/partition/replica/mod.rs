@@ -70,7 +70,7 @@ pub mod producers;
 use core::hash::{Hash, Hasher};
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +81,7 @@ use self::leadership::Leader;
 use super::metadata::{Metadata, NodeState, Partition};
 use super::retention::Retention;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 /// Timeouts of a partition leader.
@@ -111,7 +112,7 @@ pub struct View {
     pub min_in_sync: usize,
     /// Limits on the age and size of the log.
     pub retention: Retention,
-    sessions: BTreeMap<NodeId, Session>,
+    sessions: SortedMap<NodeId, Session>,
 }
 
 /// The registered process of a node.
@@ -243,7 +244,7 @@ pub struct Replica {
     role: Role,
     /// Members of the ISR that never fetched in the last epochs that this replica led, with the length of those epochs.
     #[serde(default)]
-    absences: BTreeMap<NodeId, Duration>,
+    absences: SortedMap<NodeId, Duration>,
     log: Extent,
     epochs: Epochs,
     high_watermark: Offset,
@@ -325,7 +326,7 @@ impl Replica {
             settings,
             view,
             role: Role::Idle,
-            absences: BTreeMap::new(),
+            absences: SortedMap::new(),
             log,
             epochs,
             high_watermark,

@@ -34,12 +34,13 @@
 //! producer IDs. Beyond that, it evicts the one whose last batch is oldest, and accepts its next batch with any sequence number.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use super::io::{Batch, Stamp};
 use crate::base::id::{Offset, ProducerId};
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
@@ -53,9 +54,9 @@ const UNCOMMITTED_MAX: usize = 1024;
 /// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Producers {
-    of: BTreeMap<ProducerId, VecDeque<Written>>,
+    of: SortedMap<ProducerId, VecDeque<Written>>,
     /// Producers by the offset of their last batch.
-    last: BTreeMap<Offset, ProducerId>,
+    last: SortedMap<Offset, ProducerId>,
 }
 
 /// A batch in the log.
@@ -129,7 +130,7 @@ impl Producers {
 
     /// Returns the remembered batches that lie within some offsets, in the order of the log.
     pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
-        let producers = self.last.range(offsets.start..).filter_map(|(_, id)| self.of.get_key_value(id));
+        let producers = self.last.range(offsets.start..).filter_map(|(_, id)| Some((id, self.of.get(id)?)));
         let mut all: Vec<(ProducerId, Written)> = producers
             .flat_map(|(id, all)| all.iter().map(|written| (*id, *written)))
             .filter(|(_, written)| offsets.start <= written.first && written.end() <= offsets.end)
@@ -189,7 +190,9 @@ impl Producers {
 
     /// Adds the batches of a later part of the log.
     pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
-        for (producer, all) in later.last.values().filter_map(|producer| later.of.get_key_value(producer)) {
+        for (producer, all) in
+            later.last.values().filter_map(|producer| Some((producer, later.of.get(producer)?)))
+        {
             for Written { sequence, first, count } in all.iter().copied() {
                 self.add(Stamp { producer: *producer, sequence }, first, count, committed);
             }
@@ -198,10 +201,11 @@ impl Producers {
 
     /// Forgets the producers that have no record from `start` on.
     pub(crate) fn trim(&mut self, start: Offset) {
-        while let Some(oldest) = self.last.first_entry()
-            && self.of.get(oldest.get()).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
+        while let Some((_, oldest)) = self.last.first_key_value()
+            && self.of.get(oldest).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
         {
-            self.of.remove(&oldest.remove());
+            self.of.remove(oldest);
+            self.last.pop_first();
         }
     }
 

@@ -1,6 +1,6 @@
 //! Sends this node's fetches to the partition leaders, and retries those that get no response.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Replicas;
 use super::hosted::{Hosted, SentFetch};
@@ -8,6 +8,7 @@ use super::io::Delivery;
 use super::traffic::Restart;
 use super::upstreams::Upstream;
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::records;
 use crate::partition::replica::Replica;
@@ -19,7 +20,7 @@ impl Replicas {
         &mut self,
         now: Instant,
         id: PartitionId,
-        fetches: &mut BTreeMap<NodeId, Vec<(PartitionId, Fetch)>>,
+        fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
         let Some((leader, fetch)) = self.next_fetch(id) else { return };
         if self.is_disk_busy(0) {

@@ -1,7 +1,6 @@
 //! One replica of this node, with the followers and consumers that wait for it.
 
 use core::ops::{Bound, Range};
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +10,7 @@ use super::tail::{Tail, Tails};
 use super::tombstones::Tombstones;
 use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::base::primitives::to_usize;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::log::Stored;
 use crate::partition::replica::io::{Batch, Fetch};
@@ -33,9 +33,9 @@ pub(super) struct Hosted {
     /// End of the log when the last batch was closed.
     marked: Mark,
     /// Followers that have sent a fetch and wait for new records.
-    pub(super) parked: BTreeMap<NodeId, Parked>,
+    pub(super) parked: SortedMap<NodeId, Parked>,
     /// Consumers that wait for new records, in the order of their requests.
-    pub(super) consumers: BTreeMap<RequestId, Consumer>,
+    pub(super) consumers: SortedMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
     pub(super) asked: Option<SentFetch>,
     pub(super) timer: Option<Instant>,
@@ -60,15 +60,15 @@ impl Hosted {
             producers: stored.producers,
             tombstones,
             chunks: stored.chunks,
-            parked: BTreeMap::new(),
-            consumers: BTreeMap::new(),
+            parked: SortedMap::new(),
+            consumers: SortedMap::new(),
             asked: None,
             timer: None,
         }
     }
 
     /// Returns a replica that the caller has found earlier in the same step. Only a change of the metadata removes one.
-    pub(super) fn of(all: &mut BTreeMap<PartitionId, Hosted>, id: PartitionId) -> &mut Hosted {
+    pub(super) fn of(all: &mut SortedMap<PartitionId, Hosted>, id: PartitionId) -> &mut Hosted {
         all.get_mut(&id).expect("the partition has a replica on this node")
     }
 

@@ -1,7 +1,7 @@
 //! The node's side of [exchanges](super::exchange): collects the answers of each session, and replies with them.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use super::io::{Answer, PartitionRequestError};
 use crate::base::fair::FairQueue;
 use crate::base::id::{NodeEpoch, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::base::{effort, flow};
 
@@ -29,9 +30,9 @@ type Tagged = (u64, PartitionId, Result<Answer, PartitionRequestError>);
 /// The mailboxes of all sessions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Mailboxes {
-    of: BTreeMap<u64, Mailbox>,
+    of: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
-    questions: BTreeMap<RequestId, RequestOrigin>,
+    questions: SortedMap<RequestId, RequestOrigin>,
     /// Last number of a mailbox or a question.
     last: u64,
     timers: BTreeSet<(Instant, u64)>,

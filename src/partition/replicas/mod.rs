@@ -85,7 +85,7 @@ mod window;
 mod writing;
 
 use core::ops::Bound;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +108,7 @@ use super::retention::{Keep, Retention};
 use crate::base::effort;
 use crate::base::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
 use crate::base::primitives::{saturating_u32, to_u64};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
 
 pub use self::settings::Settings;
@@ -131,8 +132,8 @@ pub struct Replicas {
     /// Feature level of the cluster.
     level: u16,
     /// Logs on the disk without a replica yet, including tombstone logs.
-    stored: BTreeMap<PartitionId, Stored>,
-    hosted: BTreeMap<PartitionId, Hosted>,
+    stored: SortedMap<PartitionId, Stored>,
+    hosted: SortedMap<PartitionId, Hosted>,
     /// Number of replicas started so far. It tells a replica from a later one of the same partition.
     lives: u64,
     /// Partitions that have changed since they were last processed.
@@ -156,7 +157,7 @@ pub struct Replicas {
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
     patience: BTreeSet<(Instant, (RequestId, PartitionId))>,
-    reads: BTreeMap<ReadId, PendingRead>,
+    reads: SortedMap<ReadId, PendingRead>,
     /// Reads that wait until the disk has finished others.
     later_reads: VecDeque<(ReadId, Read)>,
     last_read: ReadId,
@@ -185,7 +186,7 @@ impl Replicas {
             cluster: None,
             level: 0,
             stored: stored.into_iter().map(|log| (log.partition, log)).collect(),
-            hosted: BTreeMap::new(),
+            hosted: SortedMap::new(),
             lives: 0,
             touched: BTreeSet::new(),
             settled: None,
@@ -200,7 +201,7 @@ impl Replicas {
             deleted_bytes: 0,
             postponed: BTreeSet::new(),
             patience: BTreeSet::new(),
-            reads: BTreeMap::new(),
+            reads: SortedMap::new(),
             later_reads: VecDeque::new(),
             last_read: ReadId::default(),
             tails: Tails::default(),
@@ -441,8 +442,8 @@ impl Replicas {
         if !self.has_touched() && self.proposals.is_empty() {
             return 0;
         }
-        let mut deliveries = BTreeMap::new();
-        let mut fetches = BTreeMap::new();
+        let mut deliveries = SortedMap::new();
+        let mut fetches = SortedMap::new();
         let mut count = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
         for (until, takes_touched) in [(most / 2, true), (most, false), (most, true)] {
@@ -479,7 +480,7 @@ impl Replicas {
         now: Instant,
         id: PartitionId,
         deliveries: &mut serving::Deliveries,
-        fetches: &mut BTreeMap<NodeId, Vec<(PartitionId, Fetch)>>,
+        fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) -> usize {
         self.apply_retention(now, id);
         if let Some(Hosted { tombstones, producers, .. }) = self.hosted.get_mut(&id) {

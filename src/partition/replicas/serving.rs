@@ -5,8 +5,6 @@
 //! So does a follower of a release before feature level 5. Its response is gathered from several reads if they end early, because
 //! a sync for each short read would keep it from catching up.
 
-use std::collections::BTreeMap;
-
 use super::Replicas;
 use super::exchange::{EXCHANGES, FENCING};
 use super::hosted::{Hosted, Parked, Reader};
@@ -18,12 +16,13 @@ use super::window::WindowProgress;
 use crate::base::effort;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
 /// Responses that are sent together, by follower.
-pub(super) type Deliveries = BTreeMap<NodeId, Vec<Delivery>>;
+pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
 
 fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
     Delivery { partition, fetched, records: Vec::new() }

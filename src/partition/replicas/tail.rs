@@ -5,13 +5,14 @@
 //!   Tails            … 4 ─ 5 ─ 6 ─ 7 ─ 8 ─ 9          and the oldest batch of all is removed first
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::knobs::Knob;
+use crate::base::sorted_map::SortedMap;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 
@@ -31,7 +32,7 @@ pub(super) fn length(records: &[Batch]) -> usize {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tails {
     /// The log of each batch, in the order in which the batches were added.
-    places: BTreeMap<u64, PartitionId>,
+    places: SortedMap<u64, PartitionId>,
     /// Number of the next batch.
     next: u64,
     bytes: usize,

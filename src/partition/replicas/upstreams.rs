@@ -1,17 +1,17 @@
 //! Retry timers for the leaders from which this node fetches.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
 use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 /// The leaders from which this node fetches, and when it next checks for missing answers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Upstreams(pub(super) BTreeMap<NodeId, Upstream>);
+pub(super) struct Upstreams(pub(super) SortedMap<NodeId, Upstream>);
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Upstream {

@@ -29,7 +29,7 @@
 //! records again. But they still occupy the link, so a series of reassignments would add a window to its queue with each epoch.
 //! A third copy therefore waits until an echo, or the acknowledgment of a later response, shows that the first has left the link.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,7 @@ use super::traffic::WindowProbe;
 use crate::base::fair::FairQueue;
 use crate::base::flow::Window;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
 
@@ -46,7 +47,7 @@ const COPIES_MAX: usize = 2;
 /// Bytes in flight to each follower.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Windows {
-    followers: BTreeMap<NodeId, Follower>,
+    followers: SortedMap<NodeId, Follower>,
     /// Upper bound of every window, from the settings.
     bytes_max: usize,
     /// Followers that may have room for a partition that waits.
@@ -58,7 +59,7 @@ pub(super) struct Windows {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Follower {
     window: Window,
-    in_flight: BTreeMap<PartitionId, InFlight>,
+    in_flight: SortedMap<PartitionId, InFlight>,
     /// Bytes in flight, and of the disk reads in progress.
     bytes: usize,
     /// Partitions whose records wait for room.
@@ -72,9 +73,9 @@ struct Follower {
     /// Highest number of a piece that was abandoned. The acknowledgment of a later one clears `abandoned`.
     last_abandoned: u64,
     /// The last [`COPIES_MAX`] abandoned transfers of each partition, the oldest first.
-    abandoned: BTreeMap<PartitionId, VecDeque<Abandoned>>,
+    abandoned: SortedMap<PartitionId, VecDeque<Abandoned>>,
     /// Fetches that wait for abandoned records to leave the link.
-    deferred: BTreeMap<PartitionId, Fetch>,
+    deferred: SortedMap<PartitionId, Fetch>,
 }
 
 /// Records that no longer count toward the window, but may still occupy the link.
@@ -116,7 +117,7 @@ pub(super) enum WindowProgress {
 
 impl Windows {
     pub(super) fn new(bytes_max: usize) -> Windows {
-        Windows { followers: BTreeMap::new(), bytes_max, open: BTreeSet::new(), probes: 0 }
+        Windows { followers: SortedMap::new(), bytes_max, open: BTreeSet::new(), probes: 0 }
     }
 
     fn room(&self, follower: &Follower) -> usize {

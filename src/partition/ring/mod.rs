@@ -11,10 +11,11 @@
 //! halves of the positions, and so fits into the CPU cache for larger rings. The expected cost of a lookup does not
 //! depend on the number of nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::hash;
 use crate::base::primitives::{saturating_u64, to_u64, to_usize};
+use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;
@@ -62,7 +63,7 @@ pub struct HashRing {
     /// Number of points of a node of weight 1.
     points: u32,
     /// Number of each node, by its ID.
-    numbers: BTreeMap<String, u32>,
+    numbers: SortedMap<String, u32>,
     /// Nodes by number. The number of a removed node is used again.
     nodes: Vec<Option<RingNode>>,
     /// IDs of the same nodes; empty for a free number.
@@ -171,7 +172,7 @@ impl HashRing {
     pub fn new(points: u32) -> HashRing {
         let mut ring = HashRing {
             points: points.max(1),
-            numbers: BTreeMap::new(),
+            numbers: SortedMap::new(),
             nodes: Vec::new(),
             ids: Vec::new(),
             racks: Vec::new(),
@@ -451,7 +452,7 @@ impl HashRing {
 
     /// Gives each rack the number of its first node.
     fn number_racks(&mut self) {
-        let mut named: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut named: SortedMap<&str, usize> = SortedMap::new();
         self.racks.clear();
         self.rack_count = 0;
         for (number, node) in self.nodes.iter().enumerate() {

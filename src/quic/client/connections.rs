@@ -6,7 +6,6 @@
 //! the earlier refusal only if their timeout ends first. So a caller that retries at once does not spin.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use quinn::{AsyncUdpSocket, VarInt};
@@ -18,6 +17,7 @@ use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, PeerName};
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Failure, Nodes, reason_at};
 use crate::node::{Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
@@ -42,9 +42,9 @@ pub(super) struct Connections {
     generation: Signal<u64>,
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
-    node_connections: Mutex<BTreeMap<PeerName, Arc<Slot>>>,
+    node_connections: Mutex<SortedMap<PeerName, Arc<Slot>>>,
     /// The last failed dial of each address that was not reached since. Unlike its slot, it can be read during the next dial.
-    failures: Arc<Mutex<BTreeMap<PeerName, FailedDial>>>,
+    failures: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
 
 impl Connections {
@@ -171,7 +171,7 @@ impl Connections {
             let (dials_at, error) = failure?.refusal(generation, now)?;
             (now < dials_at + REFUSAL_GRACE).then(|| (address.clone(), error.reason))
         };
-        let refusals: BTreeMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
+        let refusals: SortedMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
         let (address, reason) = refusals.first_key_value()?;
         nodes
             .are_most(|it| refusals.contains_key(it))

@@ -5,7 +5,6 @@
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
@@ -17,6 +16,7 @@ use super::node_connection::Traffic;
 use super::{Client, Compiled};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
+use crate::base::sorted_map::SortedMap;
 use crate::client::{Channel, Failure, Outcome, Payload};
 use crate::node::protocol::request::Direction;
 use crate::node::{Reply, Request};
@@ -30,7 +30,7 @@ pub(super) struct Exchanges {
     client: Client,
     /// The runtime of the manager. That of a caller may end before it.
     runtime: Handle,
-    links: Mutex<BTreeMap<(Direction, PeerName), Running>>,
+    links: Mutex<SortedMap<(Direction, PeerName), Running>>,
 }
 
 /// A channel with its task.
@@ -44,7 +44,7 @@ pub(super) struct Link {
 
 struct State {
     channel: Channel,
-    callers: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    callers: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time at which the node has last sent records.
     progressed: Option<Instant>,
 }
@@ -71,7 +71,7 @@ impl Exchanges {
         let mut links = lock(&self.links);
         let start = || {
             let channel = Channel::new(direction, self.client.stream("exchanges"));
-            let state = Mutex::new(State { channel, callers: BTreeMap::new(), progressed: None });
+            let state = Mutex::new(State { channel, callers: SortedMap::new(), progressed: None });
             let link = Arc::new(Link { state, wakes_task: Notify::new() });
             let run = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
             (link, self.client.spawn(&self.runtime, run))

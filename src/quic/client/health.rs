@@ -1,13 +1,14 @@
 //! The health of a whole cluster, and whether it can spare a node.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem, Rejection};
 use crate::partition::metadata::{Metadata, Topic};
 use crate::quic::{Client, ClientError};
@@ -96,7 +97,7 @@ struct View {
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
-type Ready = BTreeMap<NodeId, BTreeSet<NodeId>>;
+type Ready = SortedMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
     /// Returns whether there is a leader, all members are present, ready and report nothing, and no replica is missing or out of sync.

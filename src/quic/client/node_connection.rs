@@ -4,7 +4,6 @@
 //! write. Exchanges of records have a stream for each direction, with a low priority.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -13,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::expectations::Expectations;
 use super::request_stream::RequestStream;
 use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 use crate::client::Failure;
 use crate::node::protocol::request::Direction;
 use crate::node::{Caller, Request};
@@ -55,7 +55,7 @@ pub(super) struct NodeConnection {
     pub(super) request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     news: Vec<RequestStream>,
-    pub(super) exchanges: BTreeMap<Direction, RequestStream>,
+    pub(super) exchanges: SortedMap<Direction, RequestStream>,
     last_dial: Option<LastDial>,
 }
 

@@ -1,8 +1,6 @@
 //! Requests with which an operator lists and ends the sessions of other callers.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use tokio::time::sleep;
@@ -12,6 +10,7 @@ use super::access::AccessError;
 use crate::application::access::{ACCESS_CHANGES, Principal};
 use crate::application::kv::{Query, system};
 use crate::base::id::LogIndex;
+use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Queue, shares};
 use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector, Termination};
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
@@ -54,7 +53,7 @@ pub struct SessionPlace {
 }
 
 /// The keys of the holders of each lock or election that was read, by the prefix of its queue.
-type Holders = BTreeMap<String, Vec<Bytes>>;
+type Holders = SortedMap<String, Vec<Bytes>>;
 
 /// # The sessions of others
 ///
@@ -166,11 +165,12 @@ impl Client {
         if key == system::description(session.id) {
             session.description = self.get(key).await?;
         } else if let Some((queue, name)) = Queue::of_key(&key) {
-            let is_waiting = match holders.entry(queue.prefix(name)) {
-                _ if !matches!(queue, Queue::Lock | Queue::Election) => false,
-                Entry::Occupied(known) => !known.get().contains(&key),
-                Entry::Vacant(unknown) => !unknown.insert(self.holders(queue, name).await?).contains(&key),
-            };
+            let prefix = queue.prefix(name);
+            let has_holders = matches!(queue, Queue::Lock | Queue::Election);
+            if has_holders && !holders.contains_key(&prefix) {
+                holders.insert(prefix.clone(), self.holders(queue, name).await?);
+            }
+            let is_waiting = has_holders && !holders[&prefix].contains(&key);
             session.places.push(SessionPlace { queue, name: name.to_owned(), is_waiting });
         } else {
             session.keys.push(key);

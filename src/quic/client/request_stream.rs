@@ -3,7 +3,6 @@
 //! Callers encode their requests into a shared buffer, which one task writes to the stream.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError};
@@ -11,6 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::connection::dial::DialError;
@@ -72,7 +72,7 @@ struct PendingRequests {
     last_id: u64,
     /// Encoded requests that wait for the writer.
     frames: Vec<u8>,
-    answers: BTreeMap<u64, oneshot::Sender<Reply>>,
+    answers: SortedMap<u64, oneshot::Sender<Reply>>,
 }
 
 impl RequestStream {

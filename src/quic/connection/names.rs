@@ -15,7 +15,6 @@
 use core::future::Future;
 use core::pin::Pin;
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -24,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::base::id::PeerName;
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::quic::signal::Signal;
 
 /// A boxed future, as returned by trait objects.
@@ -62,7 +62,7 @@ type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 /// The names that an endpoint has looked up.
 pub(in crate::quic) struct Names {
     resolver: Arc<dyn Resolver>,
-    looked_up: Mutex<BTreeMap<PeerName, Name>>,
+    looked_up: Mutex<SortedMap<PeerName, Name>>,
 }
 
 #[derive(Default)]

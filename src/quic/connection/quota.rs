@@ -8,13 +8,13 @@
 //! unused.
 
 use core::net::{IpAddr, Ipv6Addr};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use metrics::Gauge;
 use tokio::sync::oneshot;
 
 use crate::base::primitives::{lock, saturating_u32};
+use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
 /// Maximum amount that a smaller reservation keeps until all of it is released, because each release takes time.
@@ -44,9 +44,9 @@ pub(in crate::quic) struct Quota {
 #[derive(Default)]
 struct QuotaUsage {
     all: usize,
-    by: BTreeMap<QuotaKey, usize>,
+    by: SortedMap<QuotaKey, usize>,
     /// Pending reservations, in order of arrival.
-    waiting: BTreeMap<u64, Waiter>,
+    waiting: SortedMap<u64, Waiter>,
     last_waiter: u64,
 }
 

@@ -5,7 +5,6 @@
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
-use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,6 +13,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 
 /// Owner of a socket. The socket is closed when this is dropped.
 pub(super) struct Port(Arc<Proxy>);
@@ -21,7 +21,7 @@ pub(super) struct Port(Arc<Proxy>);
 impl Port {
     /// Takes over `socket`, and replaces it with a proxy. It must have no other owner.
     pub(super) fn take_over(socket: &mut Arc<dyn AsyncUdpSocket>) -> io::Result<Port> {
-        let open = Open { socket: Arc::clone(socket), pollers: BTreeMap::new(), next_poller: 0 };
+        let open = Open { socket: Arc::clone(socket), pollers: SortedMap::new(), next_poller: 0 };
         let proxy = Arc::new(Proxy { address: socket.local_addr()?, open: Mutex::new(Some(open)) });
         *socket = Arc::<Proxy>::clone(&proxy);
         Ok(Port(proxy))
@@ -46,7 +46,7 @@ struct Proxy {
 struct Open {
     socket: Arc<dyn AsyncUdpSocket>,
     /// The poller of each connection, by number. Each one holds the socket.
-    pollers: BTreeMap<u64, Pin<Box<dyn UdpPoller>>>,
+    pollers: SortedMap<u64, Pin<Box<dyn UdpPoller>>>,
     next_poller: u64,
 }
 

@@ -12,7 +12,6 @@
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError, Incoming};
@@ -22,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::failures::Failures;
 use crate::application::access::Sender;
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::driver::audit;
 use crate::node::Caller;
 use crate::quic::connection::endpoint::IDLE_TIMEOUT;
@@ -53,7 +53,7 @@ pub(in crate::quic) struct Admission {
     reserved: usize,
     failures: Mutex<Failures>,
     /// Addresses and reasons that were logged.
-    log_throttles: Mutex<BTreeMap<(IpAddr, Reason), LogThrottle>>,
+    log_throttles: Mutex<SortedMap<(IpAddr, Reason), LogThrottle>>,
 }
 
 struct LogThrottle {

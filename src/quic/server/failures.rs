@@ -7,9 +7,10 @@
 
 use core::net::IpAddr;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use tokio::time::Instant;
+
+use crate::base::sorted_map::SortedMap;
 
 /// Time after which one more failure is forgiven.
 const FORGIVEN_AFTER: Duration = Duration::from_millis(100);
@@ -21,7 +22,7 @@ const ADDRESSES_MAX: usize = 1024;
 /// Time at which all failures of an address are forgiven, by address.
 #[derive(Default)]
 pub(in crate::quic) struct Failures {
-    forgiven_at: BTreeMap<IpAddr, Instant>,
+    forgiven_at: SortedMap<IpAddr, Instant>,
 }
 
 impl Failures {

@@ -4,10 +4,10 @@
 //! work at the limit, too. So a socket that has a connection may have one more, which counts against no limit.
 
 use core::net::SocketAddr;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::quic::connection::quota::{Quota, QuotaKey, Reservation};
 
 pub(super) struct Seats {
@@ -18,7 +18,7 @@ pub(super) struct Seats {
 #[derive(Default)]
 struct Taken {
     /// One reservation for each connection of a socket. Only the last one can be missing.
-    by_socket: BTreeMap<SocketAddr, Vec<Option<Reservation>>>,
+    by_socket: SortedMap<SocketAddr, Vec<Option<Reservation>>>,
     /// Number of missing reservations.
     uncounted: usize,
 }

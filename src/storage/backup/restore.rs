@@ -1,6 +1,6 @@
 //! Restores a backup into an empty store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::error::{BackupError, Gap};
@@ -11,6 +11,7 @@ use crate::application::state_machine::{RestoreError, Rules, StateMachine, Store
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::lineage::{Origin, draw_id};
 use crate::formation::FormationState;
@@ -309,7 +310,7 @@ fn unloadable(error: impl Into<StartError>) -> BackupError {
 /// The partition logs that were restored so far.
 #[derive(Default)]
 struct RestoredLogs {
-    ends: BTreeMap<PartitionId, Offset>,
+    ends: SortedMap<PartitionId, Offset>,
     parts: u64,
     record_bytes: u64,
     gaps: Vec<Gap>,

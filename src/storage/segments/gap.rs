@@ -11,7 +11,6 @@
 //!
 //! As for any released segment, a snapshot covers the entries up to the gap, and the batches are found where they were moved.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +20,7 @@ use super::content::{Fault, read_file};
 use super::spares::{GAP_SUFFIX, segment_name};
 use crate::base::codec;
 use crate::base::id::{Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::partition::log::What;
 use crate::storage::folder::{Bytes as FileBytes, Folder};
 
@@ -34,7 +34,7 @@ pub(super) struct Gap {
     /// Highest index of a Raft entry in the segment.
     pub(super) highest: u64,
     /// End of the last batch of each log that is live in an earlier segment. Anything after it was truncated or moved.
-    pub(super) kept: BTreeMap<PartitionId, Offset>,
+    pub(super) kept: SortedMap<PartitionId, Offset>,
 }
 
 impl Gap {

@@ -5,12 +5,12 @@
 //! still exists.
 
 use core::ops::Range;
-use std::collections::BTreeMap;
 
 use super::index::LogExtent;
 use super::logs::{LocatedChange, PayloadLocation};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::partition::log::Entry;
 use crate::partition::replica::io::Stamp;
@@ -23,7 +23,7 @@ const EMPTY_BYTES: usize = 250;
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
-    blocks: BTreeMap<PartitionId, Vec<Block>>,
+    blocks: SortedMap<PartitionId, Vec<Block>>,
     bytes: usize,
     /// Offsets and right values of bytes that are wrong in the file.
     pub(super) corrections: Vec<(u64, u8)>,

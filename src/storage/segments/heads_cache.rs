@@ -1,6 +1,5 @@
 //! Cache of the batch positions of recently read segments. Positions that were evicted are read again.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use super::content::{Content, Fault};
@@ -8,6 +7,7 @@ use super::current::Full;
 use super::heads::Heads;
 use super::logs::LocatedChange;
 use super::spares::segment_name;
+use crate::base::sorted_map::SortedMap;
 use crate::partition::log::Entry;
 use crate::storage::folder::{Folder, is_lost};
 
@@ -15,14 +15,14 @@ use crate::storage::folder::{Folder, is_lost};
 #[derive(Debug)]
 pub(super) struct HeadsCache {
     /// Positions in each segment, with the time of the last read.
-    segments: BTreeMap<u64, (u64, Heads)>,
+    segments: SortedMap<u64, (u64, Heads)>,
     time: u64,
     bytes_max: usize,
 }
 
 impl HeadsCache {
     pub(super) fn new(bytes_max: usize) -> HeadsCache {
-        HeadsCache { segments: BTreeMap::new(), time: 0, bytes_max }
+        HeadsCache { segments: SortedMap::new(), time: 0, bytes_max }
     }
 
     /// Adds a new segment, without batches.
@@ -69,7 +69,7 @@ impl HeadsCache {
     /// Evicts the least recently read segments until the cache fits, but never `wanted`.
     fn forget(&mut self, wanted: u64) {
         let bytes =
-            |all: &BTreeMap<u64, (u64, Heads)>| all.values().map(|(_, heads)| heads.bytes()).sum::<usize>();
+            |all: &SortedMap<u64, (u64, Heads)>| all.values().map(|(_, heads)| heads.bytes()).sum::<usize>();
         let mut left = bytes(&self.segments);
         while left > self.bytes_max {
             let others = self.segments.iter().filter(|(segment, _)| **segment != wanted);

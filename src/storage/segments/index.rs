@@ -8,12 +8,13 @@
 //! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
 //! Its position there is read from the segment itself.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use super::logs::{LocatedChange, LogState, PayloadLocation};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
@@ -22,8 +23,8 @@ const BATCH_BYTES: u64 = 64;
 /// Location of all parts of all logs, and the live bytes in each segment.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
-    logs: BTreeMap<PartitionId, Log>,
-    live: BTreeMap<u64, Live>,
+    logs: SortedMap<PartitionId, Log>,
+    live: SortedMap<u64, Live>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -268,7 +269,7 @@ impl Index {
 
 impl Log {
     /// Removes the parts before the start and after the end of the log.
-    fn cut(&mut self, live: &mut BTreeMap<u64, Live>) {
+    fn cut(&mut self, live: &mut SortedMap<u64, Live>) {
         let (start, end) = (self.start, self.end);
         let is_outside = |stretch: &mut LogExtent| stretch.first < start || end < stretch.end;
         while let Some(first) = self.stretches.pop_front_if(is_outside) {
@@ -288,7 +289,7 @@ impl Log {
     }
 }
 
-fn keep(live: &mut BTreeMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
+fn keep(live: &mut SortedMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
     if left.is_empty() {
         return None;
     }
@@ -299,7 +300,7 @@ fn keep(live: &mut BTreeMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
 }
 
 /// Subtracts a removed stretch from the live data of its segment.
-fn forget(live: &mut BTreeMap<u64, Live>, gone: &LogExtent) {
+fn forget(live: &mut SortedMap<u64, Live>, gone: &LogExtent) {
     let Some(segment) = live.get_mut(&gone.segment) else { return };
     segment.stretches -= 1;
     segment.bytes -= gone.bytes;

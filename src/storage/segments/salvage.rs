@@ -1,7 +1,5 @@
 //! Salvage: reads the intact parts of a damaged log, without changing it.
 
-use std::collections::BTreeMap;
-
 use super::content::{Content, Decoded, Fault, read_readable};
 use super::format::{Record, State};
 use super::gap::Gap;
@@ -12,6 +10,7 @@ use super::snapshots::{SharedSnapshots, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_usize;
+use crate::base::sorted_map::SortedMap;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{self, Logs, Read, What};
 use crate::partition::records;
@@ -34,7 +33,7 @@ pub struct Salvage<F> {
     /// The batches of each partition, with gaps.
     logs: Logs<PayloadLocation>,
     /// Right values of wrong bytes, by segment and offset.
-    corrections: BTreeMap<(u64, u64), u8>,
+    corrections: SortedMap<(u64, u64), u8>,
     /// Serial number of the last valid record.
     serial: Option<u64>,
     lost_writes: u64,

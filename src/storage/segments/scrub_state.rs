@@ -1,8 +1,9 @@
 //! What the [scrub](super::scrub) remembers between its steps.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use super::snapshots::SnapshotCheck;
+use crate::base::sorted_map::SortedMap;
 
 /// Progress of the scrub, and the segments that it has found to be damaged.
 #[derive(Debug, Default)]
@@ -16,7 +17,7 @@ pub(super) struct Scrub {
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
     pub(super) suspected: BTreeSet<u64>,
     /// Segments with holes, and whether the repair of their batches has had its time.
-    pub(super) holes: BTreeMap<u64, bool>,
+    pub(super) holes: SortedMap<u64, bool>,
 }
 
 impl Scrub {

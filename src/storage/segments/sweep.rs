@@ -17,6 +17,7 @@ use super::index::LogExtent;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
@@ -54,7 +55,7 @@ impl<F: Folder> SegmentStorage<F> {
     ///
     /// [`StorageError::Damaged`] for the first damage, even if it is in deleted data.
     pub fn survey(&self) -> Result<Survey, StorageError> {
-        let (mut survey, mut waiting) = (Survey::default(), BTreeMap::<u64, Vec<_>>::new());
+        let (mut survey, mut waiting) = (Survey::default(), SortedMap::<u64, Vec<_>>::new());
         for partition in self.index.partitions() {
             for stretch in self.index.stretches(partition, Offset::default()) {
                 waiting.entry(stretch.segment).or_default().push((partition, stretch));
@@ -85,7 +86,7 @@ impl<F: Folder> SegmentStorage<F> {
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::driver::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
         let next = |partition, from| self.index.stretches(partition, from).next();
-        let mut waiting = BTreeMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
+        let mut waiting = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
         for (partition, first) in
             self.index.partitions().filter_map(|id| Some((id, next(id, Offset::default())?)))
         {

@@ -30,7 +30,6 @@ use core::cell::Cell;
 use core::net::SocketAddr;
 use core::num::NonZeroU32;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +38,7 @@ use super::member::{Compact, Record, State};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
+use crate::base::sorted_map::SortedMap;
 
 /// Number of buckets of the membership hash.
 pub(super) const BUCKETS: usize = 256;
@@ -166,7 +166,7 @@ pub(super) struct Table {
     /// Position of each member in `live` or `dead`, by place.
     positions: Vec<u32>,
     /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
-    zones: BTreeMap<u16, usize>,
+    zones: SortedMap<u16, usize>,
     hash: u64,
     /// Hash of each bucket. Empty in a small table.
     buckets: Vec<u64>,
@@ -186,7 +186,7 @@ impl Table {
             unprobed: 0,
             dead: Vec::new(),
             positions: vec![0],
-            zones: BTreeMap::new(),
+            zones: SortedMap::new(),
             hash: 0,
             buckets: Vec::new(),
             work: Cell::new(0),

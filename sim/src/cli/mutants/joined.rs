@@ -16,9 +16,9 @@
 //! replaces an expression is selected in its place.
 
 use core::ops::Range;
-use std::collections::BTreeMap;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use rivven_cluster::sorted_map::SortedMap;
 
 /// Variable that selects a mutant by its number. Without it, the program has no mutant.
 pub const VARIABLE: &str = "RIVVEN_MUTANT";
@@ -37,7 +37,7 @@ pub struct Change<'a> {
 /// Returns the text with all changes that can be selected at runtime, and the numbers of the others.
 pub fn join(text: &str, changes: &[Change<'_>]) -> Result<(String, Vec<usize>), String> {
     let tokens: TokenStream = text.parse().map_err(|error| format!("this is not Rust: {error}"))?;
-    let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Change<'_>>)> = BTreeMap::new();
+    let mut bodies: SortedMap<usize, (Range<usize>, Vec<&Change<'_>>)> = SortedMap::new();
     let mut left_out = Vec::new();
     for change in changes {
         let expression = change.is_expression.then(|| change.range.clone());

@@ -1,13 +1,14 @@
 //! A copy of the source tree, in which mutants are built and hunted.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use indicatif::ProgressBar;
 use rivven_cluster::primitives::to_u64;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::kind::FIRST_SHORT;
 
@@ -90,7 +91,7 @@ pub struct Arguments {
 pub(super) struct Verdict {
     pub(super) catch: HuntResult,
     /// Whether it was still found without each kind of fault.
-    pub(super) ablated: BTreeMap<FaultKind, bool>,
+    pub(super) ablated: SortedMap<FaultKind, bool>,
     /// Whether it has a regression test that does not detect it.
     pub(super) passes_its_regression_test: bool,
 }
@@ -214,7 +215,7 @@ impl SourceCopy {
 
     /// Adds all mutants to the copy that can be selected at runtime, and gives them their numbers.
     pub fn join(&self, mutants: &mut [Mutant]) -> Result<(), String> {
-        let mut files: BTreeMap<PathBuf, Vec<usize>> = BTreeMap::new();
+        let mut files: SortedMap<PathBuf, Vec<usize>> = SortedMap::new();
         for (place, mutant) in mutants.iter().enumerate() {
             files.entry(mutant.file.clone()).or_default().push(place);
         }
@@ -350,7 +351,7 @@ impl SourceCopy {
             std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
             save(&folder.join(format!("{}.json", mutant.id)), &scenario.to_text())?;
         }
-        let mut ablated = BTreeMap::new();
+        let mut ablated = SortedMap::new();
         if let Some(shrunk) = catch.scenario.as_ref().filter(|_| arguments.ablate) {
             // Kinds that are not in the shrunk plan are not needed: the bug was found without them.
             let kinds: BTreeSet<FaultKind> = shrunk.faults.iter().map(|window| window.fault.kind()).collect();

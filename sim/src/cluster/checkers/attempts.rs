@@ -3,12 +3,12 @@
 //! A client that does not is still correct, but it overloads a troubled cluster, or gives up its locks too early.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::client::{ClientError, ClientMachine, Failure, Numbers};
 use rivven_cluster::id::{LogIndex, PeerName};
 use rivven_cluster::node::{Rejection, Reply, Request};
 use rivven_cluster::session::Proposal;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
@@ -28,15 +28,15 @@ pub struct Attempts {
     /// Number of redirects in a row that were followed without a pause.
     followed: u64,
     /// Time at which each node has certainly failed, and at which it may have.
-    failed: BTreeMap<PeerName, Instant>,
-    doubted: BTreeMap<PeerName, Instant>,
+    failed: SortedMap<PeerName, Instant>,
+    doubted: SortedMap<PeerName, Instant>,
     /// Whether the client prefers another node to its own.
     prefers_another: bool,
     own_failed: Option<Instant>,
     /// The session of the last command.
     session: Option<LogIndex>,
     /// The lifetime of each session, and that of the last one that was requested.
-    lifetimes: BTreeMap<LogIndex, Duration>,
+    lifetimes: SortedMap<LogIndex, Duration>,
     requested: Duration,
 }
 

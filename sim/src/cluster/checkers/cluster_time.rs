@@ -7,12 +7,12 @@
 //! A deadline must also be punctual. While one is pending, not even a restart of all nodes may lose more than some seconds.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::node::{self, Event, Output};
 use rivven_cluster::raft::{Body, Content, Message, Position, Role};
 use rivven_cluster::session::{LEASES, time_in};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::leases::lifetime_in;
 use super::{Rule, Verdict, broken};
@@ -58,14 +58,14 @@ pub struct ClusterTime {
     /// The same interval as [`HEARTBEATS_APART`], for the timeouts of this cluster.
     heartbeats_apart: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
-    appended: BTreeMap<(Term, LogIndex), Duration>,
+    appended: SortedMap<(Term, LogIndex), Duration>,
     /// Cluster time after the last committed entry.
     time: Duration,
     /// The entry whose cluster time is furthest behind real time, and by how much.
     slowest: Option<(LogIndex, Duration)>,
-    idle: BTreeMap<u64, Idle>,
+    idle: SortedMap<u64, Idle>,
     /// Time that the leader of each term must add to that of the last entry, whose index is given, too.
-    owed: BTreeMap<Term, (LogIndex, Duration)>,
+    owed: SortedMap<Term, (LogIndex, Duration)>,
     /// Index and time of the last committed entry that has a time.
     last: (LogIndex, Duration),
     /// Whether a session that outlasts the run is open.

@@ -8,11 +8,10 @@
 //! the entry. Until the leader has applied that change, the previous membership counts. A membership change itself is
 //! committed by the membership that precedes it.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::node::Durable;
 use rivven_cluster::raft::{BIRTH, Membership, Position};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::log_matching::Prefix;
 use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
@@ -21,13 +20,13 @@ use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
 #[derive(Clone, Default)]
 pub struct Committed {
     /// Membership from each index on, beginning with that of the founders.
-    members: BTreeMap<LogIndex, Membership>,
+    members: SortedMap<LogIndex, Membership>,
     /// Committed log prefix at each index, with the latest term in which the entry can have been committed.
-    log: BTreeMap<LogIndex, (Prefix, Term)>,
+    log: SortedMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
-    judged: BTreeMap<u64, LogIndex>,
+    judged: SortedMap<u64, LogIndex>,
     /// Learners that were demoted from voters, and whether each was suspended since.
-    demoted: BTreeMap<NodeId, bool>,
+    demoted: SortedMap<NodeId, bool>,
     /// Entries that were committed since the last call of [`Committed::take_news`].
     news: Vec<Position>,
 }
@@ -36,14 +35,14 @@ impl Committed {
     /// Creates the checker of a cluster with this number of founders, in which nothing is committed.
     pub fn new(founders: u64) -> Committed {
         let founders = (1..=founders).filter_map(NodeId::new);
-        let members = BTreeMap::from([(BIRTH.index, Membership::of_voters(founders))]);
+        let members = SortedMap::from([(BIRTH.index, Membership::of_voters(founders))]);
         Committed { members, ..Committed::default() }
     }
 
     /// Records that the cluster continues with one node, whose disk holds this state.
     pub fn continues_alone(&mut self, durable: &Durable) {
         let members = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
-        let members = BTreeMap::from([(BIRTH.index, members.unwrap_or_default())]);
+        let members = SortedMap::from([(BIRTH.index, members.unwrap_or_default())]);
         *self = Committed { members, ..Committed::default() };
     }
 

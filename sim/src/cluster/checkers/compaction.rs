@@ -5,12 +5,12 @@
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{Event, Input, Message, Output, Peer, SnapshotMessage};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body, Content};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -24,8 +24,8 @@ const OVERHEAD: u64 = 200;
 pub struct Compaction {
     /// Bytes of entries that may stay behind a smaller snapshot; `None` if that is not known.
     retained_bytes: Option<u64>,
-    lengths: BTreeMap<LogIndex, u64>,
-    nodes: BTreeMap<u64, Log>,
+    lengths: SortedMap<LogIndex, u64>,
+    nodes: SortedMap<u64, Log>,
 }
 
 #[derive(Clone, Default)]
@@ -37,7 +37,7 @@ struct Log {
     /// Whether that snapshot has become durable in this step.
     is_new: bool,
     /// The snapshot that each follower receives, and when it last acknowledged a part.
-    transfers: BTreeMap<u64, (LogIndex, Option<Duration>)>,
+    transfers: SortedMap<u64, (LogIndex, Option<Duration>)>,
 }
 
 impl Compaction {

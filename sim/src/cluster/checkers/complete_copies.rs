@@ -9,7 +9,7 @@
 //! unfenced, which does not change the partition record that the command refers to. So it is enough that the command
 //! was harmless at some time since the record last changed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionEpoch, PartitionId, TopicId};
 use rivven_cluster::ledger::ClusterState;
@@ -17,6 +17,7 @@ use rivven_cluster::partition::metadata::{Command, Delta, Metadata, NodeState, O
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{BIRTH, Content, Entry, Position, Snapshot};
 use rivven_cluster::session::{Applied, Ordered};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -29,11 +30,11 @@ pub struct CompleteCopies {
     ledger: ClusterState,
     applied: LogIndex,
     /// Entries that are on some disk and not applied here yet.
-    written: BTreeMap<Position, Content>,
+    written: SortedMap<Position, Content>,
     /// Number of metadata commands that were applied.
     commands: u64,
     /// Partitions after the last command.
-    partitions: BTreeMap<PartitionId, PartitionHistory>,
+    partitions: SortedMap<PartitionId, PartitionHistory>,
     /// Active nodes after each of the last commands.
     active: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
@@ -57,9 +58,9 @@ impl Default for CompleteCopies {
         CompleteCopies {
             ledger: ClusterState::default(),
             applied: BIRTH.index,
-            written: BTreeMap::new(),
+            written: SortedMap::new(),
             commands: 0,
-            partitions: BTreeMap::new(),
+            partitions: SortedMap::new(),
             active: VecDeque::new(),
             is_behind: false,
             ordered: None,
@@ -143,9 +144,7 @@ impl CompleteCopies {
             return Ok(());
         };
         self.applied = at.index;
-        while let Some(first) = self.written.first_entry().filter(|first| first.key().index <= at.index) {
-            first.remove();
-        }
+        while self.written.pop_first_if(|first, _| first.index <= at.index).is_some() {}
         match content {
             Content::Change(change) => self.ledger.apply_change(&change),
             Content::Command(command) if command.is_empty() => {}

@@ -3,11 +3,12 @@
 //! Clients time out and retry, which hides a lost reply. So a run ends with a phase without clients, in which nothing may be left.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::RequestId;
 use rivven_cluster::node::Request;
 use rivven_cluster::partition::replicas::io::PartitionRequest;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -17,7 +18,7 @@ const RESERVED: u64 = 1 << 63;
 /// The requests that each process has yet to answer, each with the time until which it has asked to wait.
 #[derive(Clone, Default)]
 pub struct Conservation {
-    open: BTreeMap<u64, BTreeMap<RequestId, Duration>>,
+    open: SortedMap<u64, SortedMap<RequestId, Duration>>,
 }
 
 impl Conservation {

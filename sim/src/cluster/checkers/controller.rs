@@ -1,6 +1,6 @@
 //! KIP-631, the controller: it does not repeat a command that still waits in the log. (Ours: it completes each plan.)
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeEpoch, NodeId, PartitionId, Term, Token};
 use rivven_cluster::ledger::ClusterState;
@@ -10,6 +10,7 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::partition::planner::Change;
 use rivven_cluster::raft::{Indexes, Position};
 use rivven_cluster::session::Ordered;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -22,14 +23,14 @@ const COPIES_MAX: usize = 4;
 #[derive(Clone, Default)]
 pub struct Controller {
     /// Applied index of the leader of a term when its log first reached an index.
-    appended: BTreeMap<(Term, LogIndex), LogIndex>,
+    appended: SortedMap<(Term, LogIndex), LogIndex>,
     /// Token of the disk with which each node has last registered.
-    disks: BTreeMap<NodeId, Token>,
+    disks: SortedMap<NodeId, Token>,
     /// Epoch in which each node was last unfenced.
-    epochs: BTreeMap<NodeId, NodeEpoch>,
+    epochs: SortedMap<NodeId, NodeEpoch>,
     recent: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions nothing has touched yet.
-    untouched: BTreeMap<PartitionId, Change>,
+    untouched: SortedMap<PartitionId, Change>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
 }

@@ -1,9 +1,10 @@
 //! (Ours) The state in which a run may end: every node has caught up, and all work is done.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
 use crate::cluster::scenario::conditions::Trial;
@@ -130,8 +131,8 @@ impl Checkers {
     }
 
     /// Checks that nodes that have applied the same entries have equal states.
-    pub fn compare_states<S: PartialEq>(&mut self, states: &BTreeMap<u64, (LogIndex, S)>) {
-        let mut first = BTreeMap::new();
+    pub fn compare_states<S: PartialEq>(&mut self, states: &SortedMap<u64, (LogIndex, S)>) {
+        let mut first = SortedMap::new();
         for (node, (applied, state)) in states {
             let (other, expected) = *first.entry(applied).or_insert((node, state));
             if state != expected {

@@ -6,7 +6,7 @@
 //! A recovery or a restore splits the log into two branches. Each observation is judged on the branch that has its index.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::history::Change;
@@ -18,6 +18,7 @@ use rivven_cluster::node::Durable;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::Rule;
@@ -113,13 +114,13 @@ pub struct Coordination {
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
     /// Number of observations for each rule.
-    observations: BTreeMap<Rule, u64>,
+    observations: SortedMap<Rule, u64>,
     leases: Leases,
     transactions: Transactions,
     watches: Watches,
     locks: MutualExclusion,
     /// Session of each transaction that has one.
-    sessions: BTreeMap<LogIndex, LogIndex>,
+    sessions: SortedMap<LogIndex, LogIndex>,
     /// The entries that were read, each with its index and the feature level before it.
     log: Vec<(LogIndex, Bytes, u16)>,
     /// The branch that ended with a loss, and the last index of its longest log.
@@ -307,7 +308,7 @@ impl Coordination {
     }
 
     /// Returns the number of observations that each rule judges, or `None` if an entry is missing.
-    pub fn judged(&self) -> Option<BTreeMap<Rule, u64>> {
+    pub fn judged(&self) -> Option<SortedMap<Rule, u64>> {
         let mut counts = self.lost.as_ref().and_then(|(lost, _)| lost.judged()).unwrap_or_default();
         for (rule, count) in &self.observations {
             *counts.entry(*rule).or_default() += count;

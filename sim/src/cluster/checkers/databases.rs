@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateGap, StateMachine};
 
 use super::{Rule, Verdict, broken};
@@ -33,7 +34,7 @@ impl Contents {
 /// Remembers the calls of each log entry.
 #[derive(Clone, Default)]
 pub struct Databases {
-    calls: BTreeMap<LogIndex, Vec<(Context, Change)>>,
+    calls: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
     with_state: BTreeSet<u64>,
     /// Index before which no further call reaches a database, because the cluster has continued with a survivor's rows.

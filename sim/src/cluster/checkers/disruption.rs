@@ -4,10 +4,11 @@
 //! left unanswered for several election timeouts steps down, so that its clients go elsewhere. It proposes no membership
 //! whose quorum needs such silent members, and promotes no learner that lags (§4.2.1).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::raft::{Body, Change, Content, Entry, Membership, Message, Position};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 use crate::cluster::scenario::shape::Shape;
@@ -20,9 +21,9 @@ pub struct Disruption {
     /// Terms for which each node was granted a pre-vote.
     encouraged: BTreeSet<(u64, Term)>,
     /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
-    unanswered: BTreeMap<(u64, u64), (Term, u64)>,
+    unanswered: SortedMap<(u64, u64), (Term, u64)>,
     /// For each leader and follower: the term, an index that the follower has yet to reach, and the heartbeats since then.
-    rounds: BTreeMap<(u64, u64), (Term, LogIndex, u64)>,
+    rounds: SortedMap<(u64, u64), (Term, LogIndex, u64)>,
     /// Position of the latest membership change that a leader has proposed.
     last_change: Option<Position>,
     /// That change with its leader and term, until it is checked.

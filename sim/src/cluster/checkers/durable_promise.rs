@@ -4,21 +4,20 @@
 //! message that a node sends must be covered by the copy. After a restart, the disk must equal the copy, either
 //! without or with the whole batch that was in flight, since batches are atomic.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LogIndex, NodeId, Term, WriteId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::Logs;
 use rivven_cluster::raft::{BIRTH, Body, Entry, Message, Position, Snapshot};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Keeps a copy of each disk.
 #[derive(Clone, Default)]
 pub struct DurablePromise {
-    disks: BTreeMap<u64, Disk>,
+    disks: SortedMap<u64, Disk>,
     /// Content of each disk before each time it was emptied.
-    former: BTreeMap<u64, Vec<Durable>>,
+    former: SortedMap<u64, Vec<Durable>>,
 }
 
 #[derive(Clone, Default)]
@@ -37,7 +36,7 @@ impl DurablePromise {
     /// Records that the cluster continues with `node` alone, whose disk holds this state.
     pub fn continues_alone(&mut self, node: u64, durable: &Durable) {
         let disk = Disk { durable: durable.clone(), begins_anew: true, ..Disk::default() };
-        *self = DurablePromise { disks: BTreeMap::from([(node, disk)]), former: BTreeMap::new() };
+        *self = DurablePromise { disks: SortedMap::from([(node, disk)]), former: SortedMap::new() };
     }
 
     /// Checks a batch that `node` writes.

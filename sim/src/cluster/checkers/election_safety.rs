@@ -1,15 +1,14 @@
 //! Raft §5.2, election safety: at most one leader can be elected in a given term.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::Term;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Remembers the leader of each term.
 #[derive(Clone, Default)]
 pub struct ElectionSafety {
-    leaders: BTreeMap<Term, u64>,
+    leaders: SortedMap<Term, u64>,
 }
 
 impl ElectionSafety {

@@ -4,12 +4,13 @@
 //! meant for its newer version. A new node that runs an earlier version cannot join either.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::node::Message;
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::raft::Content;
 use rivven_cluster::session::{command_in, time_in};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::{Rule, Verdict, broken};
@@ -23,7 +24,7 @@ const UNDISTURBED: Duration = Duration::from_millis(1500);
 #[derive(Clone, Default)]
 pub struct Features {
     /// Feature level that each node supports, and the highest that it ever supported.
-    nodes: BTreeMap<u64, (u16, u16)>,
+    nodes: SortedMap<u64, (u16, u16)>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
     /// Cluster time before which no command may run at a lower level than all founders support.

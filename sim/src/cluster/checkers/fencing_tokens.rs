@@ -2,9 +2,8 @@
 //!
 //! A resource that has seen a token rejects lower ones. If a token were used twice, two leaders could write.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::Term;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -12,9 +11,9 @@ use super::{Rule, Verdict, broken};
 #[derive(Clone, Default)]
 pub struct FencingTokens {
     /// Node and process that used each token.
-    shown: BTreeMap<Term, (u64, u64)>,
+    shown: SortedMap<Term, (u64, u64)>,
     /// Number of processes that each node has started.
-    processes: BTreeMap<u64, u64>,
+    processes: SortedMap<u64, u64>,
     /// Highest token that was used before the cluster continued with one node.
     former: Term,
 }

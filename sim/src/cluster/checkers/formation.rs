@@ -3,18 +3,19 @@
 //! A node records its agreement as a pledge, which counts once its disk has acknowledged the write or is found to
 //! contain it. A node never withdraws a pledge, so the pledge counts even if the disk is lost later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::WriteBatch;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Remembers the pledges of each node.
 #[derive(Clone, Default)]
 pub struct Formation {
-    pledges: BTreeMap<u64, Vec<VoterSet>>,
+    pledges: SortedMap<u64, Vec<VoterSet>>,
     has_formed: bool,
     /// Nodes whose disks say that they belong to the cluster.
     formed: BTreeSet<u64>,

@@ -2,16 +2,17 @@
 //!
 //! Otherwise it could reject one copy and append the other, and the client would be wrong about the outcome.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::node::{CallId, Event, Message, Output, Peer, Reply};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Remembers the calls that each node has answered since its role or term last changed.
 #[derive(Clone, Default)]
 pub struct Forwards {
-    answered: BTreeMap<u64, BTreeSet<CallId>>,
+    answered: SortedMap<u64, BTreeSet<CallId>>,
 }
 
 impl Forwards {

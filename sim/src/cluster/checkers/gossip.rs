@@ -2,9 +2,10 @@
 //!
 //! Suspicions during the run are not checked, because they are only hints.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{State, Swim};
 
 use super::{Rule, Verdict, broken};
@@ -12,7 +13,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers the view that each node has of each member.
 #[derive(Clone, Default)]
 pub struct Gossip {
-    held: BTreeMap<(u64, NodeId), (u64, State)>,
+    held: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.
     booted: BTreeSet<u64>,
     /// Nodes that have gossiped since their last check.

@@ -5,7 +5,7 @@
 //! With at-most-once and exactly-once delivery, no record may be processed twice. A partition never has two owners.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::client::{GroupKeys, RecordPosition};
@@ -13,6 +13,7 @@ use rivven_cluster::history::Change;
 use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
 use rivven_cluster::kv::Entry;
 use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Records, Rule, Verdict, broken};
 use crate::cluster::workload::formats::GROUP;
@@ -65,14 +66,14 @@ pub struct Groups {
     /// Whether the group skips the records from before its creation; `None` if there is no group.
     begins_at_end: Option<bool>,
     /// Partitions of each topic that had records when the group first processed one of that topic.
-    begun: BTreeMap<TopicId, BTreeSet<u32>>,
+    begun: SortedMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
     has_lost: bool,
     /// The processed records, each with whether its position was committed.
-    processed: BTreeMap<PartitionId, BTreeMap<Offset, bool>>,
+    processed: SortedMap<PartitionId, SortedMap<Offset, bool>>,
     values: BTreeSet<Bytes>,
     /// The positions that each member has finished in each partition, by the last index of the log at that time.
-    finished: BTreeMap<(String, u32), BTreeMap<LogIndex, RecordPosition>>,
+    finished: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
 }
 
 impl Groups {
@@ -116,7 +117,7 @@ impl Groups {
     pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
         let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
         let (members, positions) = (keys.members(), keys.positions());
-        let (mut stored, mut since) = (BTreeMap::new(), BTreeMap::new());
+        let (mut stored, mut since) = (SortedMap::new(), SortedMap::new());
         let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
             if positions.contains(key) {
@@ -147,7 +148,7 @@ impl Groups {
     pub fn backlog(&self, metadata: &Metadata, members: &BTreeSet<u64>, records: &Records) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
         let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
-        let none = BTreeMap::new();
+        let none = SortedMap::new();
         (0..).take(record.partitions.len()).find_map(|number| {
             let id = PartitionId { topic, number };
             if let Some(left) = records.left_after_loss(metadata, members, id).filter(|_| !begins_at_end) {
@@ -178,7 +179,7 @@ impl Groups {
 /// Checks that no partition is in the keys of two members, after any change of the log.
 pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let (members, mut owned) = (keys.members(), BTreeMap::<&Bytes, BTreeSet<u32>>::new());
+    let (members, mut owned) = (keys.members(), SortedMap::<&Bytes, BTreeSet<u32>>::new());
     for Change { at, key, after, .. } in changes.iter().filter(|change| members.contains(&change.key)) {
         owned.remove(key);
         let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
@@ -193,9 +194,9 @@ pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
 }
 
 /// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
-pub fn judge_commits(changes: &[Change<Entry>], sessions: &BTreeMap<LogIndex, LogIndex>) -> Verdict {
+pub fn judge_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let (members, positions, mut joined) = (keys.members(), keys.positions(), BTreeMap::new());
+    let (members, positions, mut joined) = (keys.members(), keys.positions(), SortedMap::new());
     for Change { at, key, after, .. } in changes {
         if members.contains(key) {
             joined.insert(key, after.as_ref().and_then(|entry| entry.session));

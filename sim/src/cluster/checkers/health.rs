@@ -4,12 +4,13 @@
 //! recovered must also say so.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 use rivven_cluster::raft::Membership;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::readiness::VALID;
 use super::{Rule, Verdict, broken};
@@ -17,9 +18,9 @@ use super::{Rule, Verdict, broken};
 /// Remembers when each node was last seen at work, and the last answer.
 #[derive(Clone, Default)]
 pub struct Health {
-    stepped: BTreeMap<u64, Duration>,
+    stepped: SortedMap<u64, Duration>,
     /// Time at which each node last led, or received a message of Raft.
-    in_touch: BTreeMap<u64, Duration>,
+    in_touch: SortedMap<u64, Duration>,
     /// Times of the last committed change of the metadata, and of the members.
     pub(super) placed: Duration,
     pub(super) members_changed: Duration,

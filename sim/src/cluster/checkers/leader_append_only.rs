@@ -3,18 +3,17 @@
 //! A deposed leader may replace its entries. So the check covers only entries of the term that the node leads, and
 //! only if entries of the same term replace them.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::Term;
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::raft::{Role, SoftState};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{LogMatching, Rule, Verdict, broken};
 
 /// Remembers the role and term of each node.
 #[derive(Clone, Default)]
 pub struct LeaderAppendOnly {
-    standings: BTreeMap<u64, SoftState>,
+    standings: SortedMap<u64, SoftState>,
 }
 
 impl LeaderAppendOnly {

@@ -7,7 +7,7 @@
 //! leader must append an entry in time, even if no client sends a command.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::access::{ACCESS_CHANGES, Principal};
 use rivven_cluster::id::LogIndex;
@@ -15,6 +15,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::session::{
     ANSWERS_MAX, ENDED_AT_ONCE, LEASES, LEASES_MAX, Release, SESSIONS_END, Termination, Ticket, time_in,
 };
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::{Rule, Verdict, broken};
@@ -30,15 +31,15 @@ const NAMES_CALLER: u8 = 7;
 pub struct Leases {
     /// Latest cluster time in the log.
     time: Duration,
-    open: BTreeMap<LogIndex, Open>,
+    open: SortedMap<LogIndex, Open>,
     /// Ends of sessions that the state machines have to learn of.
-    ended: BTreeMap<SessionEnd, Ended>,
+    ended: SortedMap<SessionEnd, Ended>,
     /// Ends of sessions that a state machine has learned of.
     learned: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
     renewals: u64,
     /// Simulated time until which the client of each session has relied on it, in nanoseconds.
-    relied_on: BTreeMap<LogIndex, u64>,
+    relied_on: SortedMap<LogIndex, u64>,
 }
 
 /// What a command of a session does, beside renewing the session.

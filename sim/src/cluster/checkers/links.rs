@@ -3,11 +3,12 @@
 //! It greets each peer that it reaches, which may have lost its disk and be about to bootstrap. It redirects no client to a
 //! leader that it has lost. Without a leader, it does not tell a client that the metadata is unchanged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, PeerName, RequestId};
 use rivven_cluster::node::{Event, Input, LinkState, Message, Output, Peer, Rejection, Reply};
 use rivven_cluster::partition::replicas::io;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -19,7 +20,7 @@ const BEATS_MAX: u64 = 25;
 /// Remembers the connections of each node.
 #[derive(Clone, Default)]
 pub struct Links {
-    nodes: BTreeMap<u64, NodeLinks>,
+    nodes: SortedMap<u64, NodeLinks>,
     /// Whether a survivor looks for lost nodes, to which it names only its lineage.
     pub(super) has_lost_nodes: bool,
 }
@@ -27,9 +28,9 @@ pub struct Links {
 #[derive(Clone, Default)]
 struct NodeLinks {
     /// The node that last answered at each address, and whether the link is up.
-    links: BTreeMap<PeerName, (NodeId, bool)>,
+    links: SortedMap<PeerName, (NodeId, bool)>,
     /// Addresses that were not greeted yet, with the number of writes since their links came up.
-    ungreeted: BTreeMap<PeerName, u64>,
+    ungreeted: SortedMap<PeerName, u64>,
     /// Requests of this step that no change of a link has followed.
     requests: BTreeSet<RequestId>,
     /// All requests of this step.

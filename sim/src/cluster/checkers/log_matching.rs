@@ -4,11 +4,10 @@
 //! before it. Log matching then means that each pair of index and term has only one hash. Entries that were in flight
 //! to a disk and never arrived do not count. A lone voter may use their term again for other entries.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::raft::{Change, Content, Entry, Position, Snapshot};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -17,10 +16,10 @@ use super::{Rule, Verdict, broken};
 /// Remembers the hash of each log prefix.
 #[derive(Clone, Default)]
 pub struct LogMatching {
-    logs: BTreeMap<u64, HashedLog>,
-    prefixes: BTreeMap<Position, (u64, u64)>,
+    logs: SortedMap<u64, HashedLog>,
+    prefixes: SortedMap<Position, (u64, u64)>,
     /// Membership changes that any node has written.
-    changes: BTreeMap<Position, Change>,
+    changes: SortedMap<Position, Change>,
 }
 
 /// A log as its terms and prefix hashes, from its snapshot on.

@@ -5,12 +5,12 @@
 //! A node that cannot restore a snapshot does not take the next one at once.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Event, Message, Node, Output};
 use rivven_cluster::raft::{self, Body, Entry, Position, Role};
 use rivven_cluster::session::{ClusterTime, command_in, is_timer, time_in};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
@@ -25,7 +25,7 @@ const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 pub struct Machines {
     /// The longest election timeout; `None` if it is not known.
     lag_max: Option<Duration>,
-    nodes: BTreeMap<u64, Process>,
+    nodes: SortedMap<u64, Process>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,7 +54,7 @@ struct Burst {
 impl Machines {
     /// Creates the checker for nodes with this longest election timeout.
     pub fn new(election_max: Duration) -> Machines {
-        Machines { lag_max: Some(election_max), nodes: BTreeMap::new() }
+        Machines { lag_max: Some(election_max), nodes: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.

@@ -2,10 +2,11 @@
 //!
 //! The invariants are implemented from these sources, independently of the code that they check.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, PartitionEpoch, PartitionId};
 use rivven_cluster::partition::metadata::{Metadata, NodeRecord, NodeState, Partition};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,17 +16,17 @@ use super::{Rule, Verdict, broken};
 #[derive(Clone, Default)]
 pub struct MetadataRules {
     /// Hash of the metadata after the command at each index, and the first node that had it.
-    states: BTreeMap<LogIndex, (u64, u64)>,
+    states: SortedMap<LogIndex, (u64, u64)>,
     /// Leader in each leader epoch.
-    leaders: BTreeMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
+    leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
     /// Last epochs of each partition that each node had.
-    epochs: BTreeMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
+    epochs: SortedMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
     /// Nodes whose metadata has changed since their last check, with the index of the last command.
-    stirred: BTreeMap<u64, LogIndex>,
+    stirred: SortedMap<u64, LogIndex>,
     /// Newest metadata of any node, and the index of its last command.
     newest: Option<(LogIndex, Metadata)>,
     /// Hash of the metadata of each running node.
-    held: BTreeMap<u64, u64>,
+    held: SortedMap<u64, u64>,
     /// Whether the cluster continues with one node whose metadata was not checked yet.
     begins_anew: bool,
 }

@@ -1,16 +1,15 @@
 //! Raft Fig. 2: while a process runs, its term, commit index and applied index never decrease.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::raft::Indexes;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Remembers the last term, commit index and applied index of each process.
 #[derive(Clone, Default)]
 pub struct Monotone {
-    reached: BTreeMap<u64, (Term, LogIndex, LogIndex)>,
+    reached: SortedMap<u64, (Term, LogIndex, LogIndex)>,
 }
 
 impl Monotone {

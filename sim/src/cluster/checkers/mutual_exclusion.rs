@@ -4,13 +4,14 @@
 //! tokens increase. In real time, their holders must have stopped relying on them by then. The real-time check applies only
 //! if all clocks run at the same speed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::client::{RECIPE_PREFIX, Rule as Turn};
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Operation, Range, Transaction};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -47,8 +48,8 @@ struct QueueEntry<'a> {
 }
 
 /// Returns the entries of all queues, by their tokens.
-fn places(changes: &[Change<Entry>]) -> BTreeMap<LogIndex, QueueEntry<'_>> {
-    let mut places = BTreeMap::new();
+fn places(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
+    let mut places = SortedMap::new();
     for Change { at, key, before, after } in
         changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
     {

@@ -5,12 +5,13 @@
 //! with the one that the client received. It also checks real-time order: a call that completed before another one
 //! started must come first in the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{own_command, own_query};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL_FIRST;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::{Rule, StateMachineSafety, Verdict, broken};
@@ -93,8 +94,8 @@ fn is_of_lost(operation: &Operation, index: LogIndex, commands: &StateMachineSaf
 }
 
 /// Returns the answered queries, by the index at which each one was answered.
-fn queries(history: &History) -> BTreeMap<LogIndex, Vec<&Operation>> {
-    let mut queries: BTreeMap<LogIndex, Vec<&Operation>> = BTreeMap::new();
+fn queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
+    let mut queries: SortedMap<LogIndex, Vec<&Operation>> = SortedMap::new();
     for operation in history.operations() {
         if let (Call::Query(_), Outcome::Done { index, .. }) = (&operation.call, &operation.outcome) {
             queries.entry(*index).or_default().push(operation);
@@ -106,7 +107,7 @@ fn queries(history: &History) -> BTreeMap<LogIndex, Vec<&Operation>> {
 /// Checks queries against the present state of the state machine. Queries at the same index commute.
 fn judge_queries<M: StateMachine>(
     machine: &M,
-    queries: &BTreeMap<LogIndex, Vec<&Operation>>,
+    queries: &SortedMap<LogIndex, Vec<&Operation>>,
     latest: &mut LatestCall,
 ) -> Verdict {
     for (index, queries) in queries {

@@ -1,12 +1,13 @@
 //! (Ours, operating) A replacement never enlarges the quorum, and the nodes that leave do not pass the leadership around.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Membership;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -17,9 +18,9 @@ const LAST_CONTACT: Duration = Duration::from_secs(1);
 #[derive(Clone, Default)]
 pub struct Procedures {
     /// The nodes that each joining node replaces.
-    predecessors: BTreeMap<NodeId, Vec<NodeId>>,
+    predecessors: SortedMap<NodeId, Vec<NodeId>>,
     /// Time at which each replaced node was stopped while it was ready.
-    stopped: BTreeMap<NodeId, Duration>,
+    stopped: SortedMap<NodeId, Duration>,
     /// Terms in which a leader that is being removed has chosen a successor that is being removed, too.
     futile: BTreeSet<Term>,
 }

@@ -4,11 +4,12 @@
 //! candidate that the leader has chosen is exempt (Raft thesis §3.10).
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::id::Term;
 use rivven_cluster::raft::{Body, Message};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -18,7 +19,7 @@ const SLACK: Duration = Duration::from_millis(5);
 /// Remembers the last promise of each voter.
 #[derive(Clone, Default)]
 pub struct Promises {
-    voters: BTreeMap<u64, Voter>,
+    voters: SortedMap<u64, Voter>,
 }
 
 #[derive(Clone, Default)]
@@ -27,7 +28,7 @@ struct Voter {
     /// The last read that the leader has asked it to confirm, and the time of that.
     asked: (Bytes, Duration),
     /// Time of the first vote request of each term.
-    requests: BTreeMap<Term, Duration>,
+    requests: SortedMap<Term, Duration>,
     transfers: BTreeSet<Term>,
 }
 

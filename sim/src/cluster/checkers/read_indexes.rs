@@ -3,19 +3,18 @@
 //! A client notices a stale read only if the missing entry has changed what it reads. This checker compares each read index,
 //! and each applied index at which a read is answered, with the commit index of the whole cluster.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LogIndex, RequestId};
 use rivven_cluster::node::{CallId, Input, Message, Output, Reply, Request};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
 /// Remembers the commit index of the cluster at the start of each read.
 #[derive(Clone, Default)]
 pub struct ReadIndexes {
-    reads: BTreeMap<(u64, RequestId), LogIndex>,
+    reads: SortedMap<(u64, RequestId), LogIndex>,
     /// Requests for a read index, by the node that sent them, its boot number, and their number.
-    calls: BTreeMap<(u64, u64, u64), LogIndex>,
+    calls: SortedMap<(u64, u64, u64), LogIndex>,
 }
 
 fn key(call: CallId) -> (u64, u64, u64) {

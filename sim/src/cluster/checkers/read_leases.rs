@@ -5,10 +5,11 @@
 //! election timeout, and must not have voted since. It also judges each election against the leases of other nodes.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::raft::{Body, Membership, Message};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -16,13 +17,13 @@ use super::{Rule, Verdict, broken};
 #[derive(Clone, Default)]
 pub struct ReadLeases {
     /// Time at which each node last heard from the leader of each term.
-    heard: BTreeMap<(u64, Term), Duration>,
+    heard: SortedMap<(u64, Term), Duration>,
     /// Latest term in which each node has voted.
-    voted: BTreeMap<u64, Term>,
+    voted: SortedMap<u64, Term>,
     /// Terms whose leaders have asked a successor to campaign.
     transferred: BTreeSet<Term>,
     /// Members of each leader that held a lease at the end of its last step.
-    held: BTreeMap<u64, (Term, Membership)>,
+    held: SortedMap<u64, (Term, Membership)>,
 }
 
 impl ReadLeases {

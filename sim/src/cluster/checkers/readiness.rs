@@ -4,11 +4,12 @@
 //! timing is unlucky, so the checker judges the signal itself, on every node and all the time.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::partition::metadata::{Metadata, Partition};
 use rivven_cluster::raft::Membership;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -31,9 +32,9 @@ pub struct Readiness {
     /// The commit index of the cluster over the last [`VALID`].
     commits: VecDeque<(Duration, LogIndex)>,
     /// Commit index of the cluster when the process of each node started.
-    started: BTreeMap<u64, LogIndex>,
+    started: SortedMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
-    misled: BTreeMap<u64, Duration>,
+    misled: SortedMap<u64, Duration>,
 }
 
 impl Readiness {

@@ -6,11 +6,12 @@
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::TopicId;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// Tolerance for the time between appending a batch and writing it, and for clocks with a resolution of one second.
 const SLACK: Duration = Duration::from_secs(6);
@@ -19,11 +20,11 @@ const SLACK: Duration = Duration::from_secs(6);
 #[derive(Clone, Default)]
 pub(super) struct Retained {
     /// Retention of each topic, by the version of the topic.
-    said: BTreeMap<TopicId, BTreeMap<u32, Retention>>,
+    said: SortedMap<TopicId, SortedMap<u32, Retention>>,
     /// Version of each topic that each node knew at its last check.
-    heard: BTreeMap<(u64, TopicId), u32>,
+    heard: SortedMap<(u64, TopicId), u32>,
     /// Version that each node knew before the check that followed its last batch.
-    since: BTreeMap<(u64, TopicId), u32>,
+    since: SortedMap<(u64, TopicId), u32>,
     /// Nodes that have written a batch since their last check.
     has_written: BTreeSet<u64>,
     /// Topics that have changed on each node since its last check.

@@ -3,12 +3,12 @@
 //! All nodes must also get the same results. Each node applies the commands in order and without gaps, and resumes
 //! from its snapshot after a restart.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Transacted, decode_answer};
 use rivven_cluster::node::WriteBatch;
+use rivven_cluster::sorted_map::SortedMap;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::transactions::{is_answer_of_first_release, is_too_early};
@@ -21,13 +21,13 @@ use crate::kit::report::brief;
 #[derive(Clone, Default)]
 pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
-    executed: BTreeMap<LogIndex, Executed>,
+    executed: SortedMap<LogIndex, Executed>,
     /// First and last index of the range that each running node has applied.
-    reached: BTreeMap<u64, (LogIndex, LogIndex)>,
+    reached: SortedMap<u64, (LogIndex, LogIndex)>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
-    places: BTreeMap<u128, LogIndex>,
+    places: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
-    installed: BTreeMap<u64, LogIndex>,
+    installed: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost: Option<(LogIndex, LogIndex)>,
     pub(super) adopted: Option<AdoptedRows>,

@@ -4,7 +4,6 @@
 //! exhausts a budget. Runs lower the budgets, and this checker counts what each step has done.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::knobs::Knob;
@@ -13,6 +12,7 @@ use rivven_cluster::node::{Event, Input, Message, Node, Output, Reply, SnapshotM
 use rivven_cluster::partition::metadata::{Delta, FEATURE_LEVEL, Metadata};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{self, Body, Indexes};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
@@ -35,7 +35,7 @@ pub struct Steps {
     answer_bytes: Option<usize>,
     /// Whether the result of an executor's order comes on top of each budget.
     has_executor: bool,
-    nodes: BTreeMap<u64, Step>,
+    nodes: SortedMap<u64, Step>,
 }
 
 #[derive(Clone, Default)]
@@ -47,7 +47,7 @@ struct Step {
     /// Whether the node has changed its role, or has restored a snapshot.
     is_exempt: bool,
     answers: Tally,
-    sent: BTreeMap<NodeId, Tally>,
+    sent: SortedMap<NodeId, Tally>,
     changes: Vec<(LogIndex, Vec<Delta>)>,
 }
 
@@ -72,7 +72,7 @@ impl Tally {
 impl Steps {
     /// Creates the checker for nodes with this budget for the bytes of query results.
     pub fn new(answer_bytes: usize, has_executor: bool) -> Steps {
-        Steps { answer_bytes: Some(answer_bytes), has_executor, nodes: BTreeMap::new() }
+        Steps { answer_bytes: Some(answer_bytes), has_executor, nodes: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.

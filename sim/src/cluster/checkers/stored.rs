@@ -5,13 +5,14 @@
 //! successor on the disk, so the store must detect any other loss and reject the disk. Only a disk that was replaced
 //! by an older copy of itself may return an older state.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::BootId;
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Entry, HardState, Snapshot};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
@@ -20,7 +21,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers every state that each disk had or was about to have.
 #[derive(Clone, Default)]
 pub struct Stored {
-    disks: BTreeMap<u64, Disk>,
+    disks: SortedMap<u64, Disk>,
 }
 
 #[derive(Clone, Default)]
@@ -28,7 +29,7 @@ struct Disk {
     /// Newest state, including the write in progress.
     newest: DiskSummary,
     /// Hash of each state, with the hash of the state before it.
-    all: BTreeMap<u128, u128>,
+    all: SortedMap<u128, u128>,
     /// Last state that the disk has reported as durable.
     promised: u128,
     /// Whether the disk was replaced by an older copy since its last start.

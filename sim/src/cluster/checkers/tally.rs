@@ -2,8 +2,7 @@
 //!
 //! A rule that never meets its subject passes every sweep, and line coverage does not show that.
 
-use std::collections::BTreeMap;
-
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::exemptions::Exemption;
@@ -23,8 +22,8 @@ pub struct Count {
 /// The counts of one run, or of many.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Tally {
-    judged: BTreeMap<Rule, Count>,
-    exempted: BTreeMap<Exemption, Count>,
+    judged: SortedMap<Rule, Count>,
+    exempted: SortedMap<Exemption, Count>,
 }
 
 impl Tally {
@@ -63,7 +62,7 @@ impl Tally {
     }
 }
 
-fn add<K: Copy + Ord>(sums: &mut BTreeMap<K, Count>, counts: &BTreeMap<K, Count>) {
+fn add<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Count>) {
     for (key, count) in counts {
         let sum = sums.entry(*key).or_default();
         sum.runs += count.runs;

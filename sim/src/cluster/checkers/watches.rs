@@ -2,12 +2,11 @@
 //!
 //! This must hold across lost connections, whichever nodes serve the watch.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{Changes, Entry, Range, SCANNED_BYTES_MAX};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
@@ -80,7 +79,7 @@ impl Watches {
 
     /// Compares all answers with the changes of the log, which was read up to `read`.
     pub fn judge(&self, changes: &[Change<Entry>], read: LogIndex) -> Verdict {
-        let mut reached: BTreeMap<u64, LogIndex> = BTreeMap::new();
+        let mut reached: SortedMap<u64, LogIndex> = SortedMap::new();
         for Watched { watch, range, after, changes: received } in &self.watched {
             let before = reached.insert(*watch, received.until);
             if received.until < *after || before.is_some_and(|before| before != *after) {

@@ -3,7 +3,7 @@
 //! A branch that no seed takes is not tested. The simulator sets each mark from outside the machines, when it sees the
 //! branch happen. A sweep in which a mark stays at zero fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use rivven_cluster::id::LogIndex;
@@ -15,6 +15,7 @@ use rivven_cluster::partition::metadata::{FenceReason, Metadata, NodeState, Why}
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::Answer;
 use rivven_cluster::raft::{BIRTH, Body, Membership, Role};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateGap;
 use rivven_cluster::{formation, swim};
 use serde::{Deserialize, Serialize};
@@ -233,15 +234,15 @@ impl Mark {
 /// Number of times that each mark was reached.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Coverage {
-    counts: BTreeMap<Mark, u64>,
+    counts: SortedMap<Mark, u64>,
     /// Nodes that lead. `ends` has the last index that each node has written.
     #[serde(skip)]
     leaders: BTreeSet<u64>,
     #[serde(skip)]
-    ends: BTreeMap<u64, LogIndex>,
+    ends: SortedMap<u64, LogIndex>,
     /// Membership as each node knows it.
     #[serde(skip)]
-    members: BTreeMap<u64, Membership>,
+    members: SortedMap<u64, Membership>,
 }
 
 /// Counts a mark as reached.

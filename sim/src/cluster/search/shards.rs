@@ -5,8 +5,8 @@
 //! comes from another build, because the totals would hide such a mistake.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::search::sweep::{Order, Summary};
@@ -99,7 +99,7 @@ impl Shard {
 ///
 /// [`ShardError`] if the shards are not exactly the parts of one sweep.
 pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardError> {
-    let mut by_number = BTreeMap::new();
+    let mut by_number = SortedMap::new();
     for shard in shards {
         let number = shard.order.shard.0;
         if by_number.insert(number, shard).is_some() {

@@ -5,7 +5,6 @@
 //! file, together with all later such operations, as on a journaling file system. The directory itself may be lost,
 //! with everything in it, until its parent is synced.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use rivven_cluster::driver::{FileBytes, Folder};
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::storage::block_device::{Cut, DiskFaults, Loss};
 use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
@@ -57,7 +57,7 @@ impl Space {
 }
 
 /// File names, with the ID of each file.
-type Names = BTreeMap<String, u64>;
+type Names = SortedMap<String, u64>;
 
 /// The files of a folder, on the disk and in memory.
 #[derive(Clone, Debug, Default)]
@@ -70,7 +70,7 @@ pub struct Files {
     disk: Arc<Names>,
     /// Changes of names since the last sync of the folder.
     unsynced: Vec<NameChange>,
-    files: BTreeMap<u64, CachedFile>,
+    files: SortedMap<u64, CachedFile>,
     last_file: u64,
     /// The last write: its file, offset and length.
     last_write: (u64, usize, usize),
@@ -102,7 +102,7 @@ enum FileOperation {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Image {
     names: Names,
-    files: BTreeMap<u64, Content>,
+    files: SortedMap<u64, Content>,
 }
 
 /// An open file.
@@ -387,7 +387,7 @@ impl Files {
             seen: Arc::new(names.clone()),
             disk: Arc::new(names),
             unsynced: Vec::new(),
-            last_file: files.keys().max().copied().unwrap_or(0),
+            last_file: files.keys().last().copied().unwrap_or(0),
             files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
             last_write: (0, 0, 0),
         }

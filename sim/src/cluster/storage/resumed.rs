@@ -1,13 +1,12 @@
 //! Opens a segment log as a node does, from its checkpoint, and compares the result with a full read.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as _, StorageError};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Durable;
 use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// Returns what a store has found at its checkpoint and after it, and with it all batches, which checkers need.
 ///
@@ -89,7 +88,7 @@ pub(crate) fn check_producers(found: &Durable, was_truncated: impl Fn(PartitionI
     let logs = found.logs.stored().into_iter().zip(found.logs.iter());
     for (summary, (partition, log)) in logs.filter(|(summary, _)| !was_truncated(summary.partition)) {
         let whole = log.batches().filter(|batch| batch.first >= log.start());
-        let latest: BTreeMap<_, _> =
+        let latest: SortedMap<_, _> =
             whole.filter_map(|batch| Some((batch.stamp?.producer, (batch.stamp?, batch)))).collect();
         for (stamp, batch) in latest.into_values() {
             let is_known = matches!(summary.producers.judge(stamp, batch.count), Sequel::Repeats(found) if found.first == batch.first);

@@ -4,7 +4,6 @@
 //! over, they continue until the group has processed its backlog.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::client::{
@@ -16,6 +15,7 @@ use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
@@ -50,7 +50,7 @@ enum Guarantee {
 
 /// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
 #[derive(Clone, Default)]
-struct Database(Arc<Mutex<BTreeMap<u32, Row>>>);
+struct Database(Arc<Mutex<SortedMap<u32, Row>>>);
 
 type Row = (LogIndex, Option<RecordPosition>);
 

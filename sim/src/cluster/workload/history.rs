@@ -3,11 +3,11 @@
 //! An acknowledged command took effect exactly once, a failed command never takes effect, and a command with an
 //! unknown outcome may or may not take effect. A history can be exported as JSON Lines for external checkers.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::workload::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
@@ -61,7 +61,7 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    places: BTreeMap<Ticket, usize>,
+    places: SortedMap<Ticket, usize>,
 }
 
 impl History {

@@ -4,7 +4,6 @@
 //! that is committed at its offset, and a record that is reported as not written must be nowhere.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::records::{self, OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::primitives::{lock, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::{Client, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -82,12 +82,12 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout, patience, batch_bytes, batch_records: 3 };
-    let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
+    let (mut producers, mut sent, mut pending) = (SortedMap::new(), 0, JoinSet::new());
     let order = LastCommitted::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
-            let producer = producers.entry(topic.clone()).or_insert_with_key(open);
+            let producer = producers.entry(topic.clone()).or_insert_with(|| open(&topic));
             let is_spread = actor.one_in(4);
             for _ in 0..=actor.below(4) {
                 sent += 1;
@@ -114,7 +114,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
 
 /// The number and the offset of a producer's last committed record in each partition.
 #[derive(Clone, Default)]
-struct LastCommitted(Arc<Mutex<BTreeMap<PartitionId, (u64, Offset)>>>);
+struct LastCommitted(Arc<Mutex<SortedMap<PartitionId, (u64, Offset)>>>);
 
 impl LastCommitted {
     /// Sends the record with this number, and compares its offset with that of the last one.

@@ -1,6 +1,5 @@
 //! The name of the simulated cluster, its certificate authorities, and the credentials that they issue.
 
-use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,6 +10,7 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Authority, Credentials, Identity};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 
 pub(super) fn cluster() -> ClusterName {
     "simulated".parse().expect("a valid name")
@@ -51,7 +51,7 @@ impl From<Caller> for Holder {
 pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentials {
     /// Time from 1970 after which named certificates expire, which no run reaches.
     const LIFETIME: Duration = Duration::from_secs(1 << 33);
-    static ISSUED: Mutex<BTreeMap<(Holder, usize), Credentials>> = Mutex::new(BTreeMap::new());
+    static ISSUED: Mutex<SortedMap<(Holder, usize), Credentials>> = Mutex::new(SortedMap::new());
     let holder @ Holder { principal, certificate } = holder.into();
     let issue = || match (principal.name(), certificate) {
         (None, 0) => authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() }),

@@ -1,13 +1,14 @@
 //! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{BootId, Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, What};
 use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
@@ -21,7 +22,7 @@ pub(super) struct Listing {
     /// Batches that have decayed, and are not repaired.
     decayed: BTreeSet<(PartitionId, Offset)>,
     /// Contents of batches before they decayed.
-    pub(super) originals: BTreeMap<(PartitionId, Offset), Batch>,
+    pub(super) originals: SortedMap<(PartitionId, Offset), Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     is_damaged: bool,
     /// Segment and offset of damage outside of payloads.

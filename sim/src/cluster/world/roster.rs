@@ -4,12 +4,13 @@
 //! joins a host with a token. One spare host follows those of the shape.
 
 use core::net::SocketAddr;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::formation::Founding;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Config, Limits};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::identities::node_id;
 use super::names::Names;
@@ -29,7 +30,7 @@ pub(super) struct Roster {
     /// Latest release of the application.
     latest: u16,
     /// ID and peers of each host that has joined with a token.
-    joined: BTreeMap<u64, (NodeId, Vec<PeerName>)>,
+    joined: SortedMap<u64, (NodeId, Vec<PeerName>)>,
     /// Hosts on which an operator has installed the latest versions.
     upgraded: BTreeSet<u64>,
     /// Hosts whose nodes do not start until an operator starts them.

@@ -1,10 +1,9 @@
 //! Decay of the snapshots in the segment log of a running node.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::raft::Position;
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::storage::folder::SimFolder;
 
@@ -14,7 +13,7 @@ pub(super) struct SnapshotDamage {
     /// The snapshot that the last write refers to.
     pub(super) current: Position,
     /// Place of the damage in the file of each snapshot, with the content of that file since then.
-    damaged: BTreeMap<Position, (usize, Bytes)>,
+    damaged: SortedMap<Position, (usize, Bytes)>,
     /// The snapshot that the store has saved, until the node learns of that.
     saving: Option<Position>,
     /// The snapshot whose new file was damaged in that interval.

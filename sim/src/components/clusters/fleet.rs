@@ -1,6 +1,6 @@
 //! Drives the processes of all hosts, and connects them. A link loses no message while it is up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, mem};
@@ -13,6 +13,7 @@ use rivven_cluster::node::{
 };
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 use rivven_cluster::time::{Instant, WallSeconds};
 
@@ -27,13 +28,13 @@ const TICK: Duration = Duration::from_millis(40);
 pub(super) struct Fleet {
     pub(super) draws: Stream,
     pub(super) now: Instant,
-    pub(super) hosts: BTreeMap<u64, Host>,
-    pub(super) processes: BTreeMap<u64, Process>,
-    pub(super) dns: BTreeMap<PeerName, u64>,
+    pub(super) hosts: SortedMap<u64, Host>,
+    pub(super) processes: SortedMap<u64, Process>,
+    pub(super) dns: SortedMap<PeerName, u64>,
     /// The hosts on one side of a network partition.
     pub(super) isolated: BTreeSet<u64>,
     pub(super) history: History,
-    pub(super) replies: BTreeMap<RequestId, Reply>,
+    pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
     pub(super) has_strangers: bool,
     /// Messages in flight, each with the host that receives it.
@@ -50,12 +51,12 @@ impl Fleet {
             favorite: draws.between(1, 3),
             draws,
             now: Instant::ORIGIN,
-            hosts: BTreeMap::new(),
-            processes: BTreeMap::new(),
+            hosts: SortedMap::new(),
+            processes: SortedMap::new(),
             dns: correct_records(),
             isolated: BTreeSet::new(),
             history: History::default(),
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             has_strangers: false,
             wire: Vec::new(),
             last_request: RequestId::default(),
@@ -125,7 +126,7 @@ impl Fleet {
             Ok(node) => {
                 self.history.check_state(&node);
                 let process =
-                    Process { node, links: BTreeMap::new(), tasks: Vec::new(), pending: BTreeSet::new() };
+                    Process { node, links: SortedMap::new(), tasks: Vec::new(), pending: BTreeSet::new() };
                 self.processes.insert(host, process);
                 self.drain(host);
             }
@@ -298,6 +299,6 @@ impl Fleet {
     }
 }
 
-fn correct_records() -> BTreeMap<PeerName, u64> {
+fn correct_records() -> SortedMap<PeerName, u64> {
     (1..=HOSTS).map(|host| (address(host), host)).collect()
 }

@@ -1,10 +1,11 @@
 //! The safety rules, which compare what a node does with what all nodes have done before.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Event, Halt, Lineage, NodeMachine};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::host::Host;
 use super::journal::Journal;
@@ -22,7 +23,7 @@ pub(super) struct History {
     pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
     removed: BTreeSet<NodeId>,
     /// The command that was applied before each command.
-    predecessors: BTreeMap<u8, Option<u8>>,
+    predecessors: SortedMap<u8, Option<u8>>,
 }
 
 impl History {

@@ -1,9 +1,10 @@
 //! A host, and the process that runs on it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{PeerName, RequestId};
 use rivven_cluster::node::{Config, MemoryStorage, NodeMachine, StoreTask};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::journal::Journal;
 
@@ -20,7 +21,7 @@ pub(super) struct Host {
 
 pub(super) struct Process {
     pub(super) node: NodeMachine<Journal>,
-    pub(super) links: BTreeMap<PeerName, Link>,
+    pub(super) links: SortedMap<PeerName, Link>,
     pub(super) tasks: Vec<StoreTask>,
     /// Requests that have no reply yet.
     pub(super) pending: BTreeSet<RequestId>,

@@ -1,9 +1,8 @@
 //! Draws damage to the files of a segment log, and keeps track of what that damage excuses.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::driver::{FileBytes as _, Folder as _, StorageError};
 use rivven_cluster::primitives::to_u64;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::layout::{self, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use super::run::Run;
@@ -82,7 +81,7 @@ pub(super) struct Faults {
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
     pub(super) worst: Severity,
-    pub(super) files: BTreeMap<String, Vec<Fault>>,
+    pub(super) files: SortedMap<String, Vec<Fault>>,
 }
 
 impl Faults {

@@ -1,7 +1,5 @@
 //! The writes of a node, and what its store and the other replicas must therefore hold.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::driver::{Storage, StorageError};
 use rivven_cluster::id::{LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
@@ -12,6 +10,7 @@ use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::raft::{HardState, Position, Snapshot};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
 use crate::cluster::storage::resumed::has_extents;
@@ -29,7 +28,7 @@ pub(super) struct History {
     /// The state before the last write, while a crash can undo that write.
     pub(super) before: Option<Life>,
     /// Every batch that was ever appended, as its leader wrote it.
-    pub(super) written: BTreeMap<(PartitionId, LeaderEpoch, Offset), Batch>,
+    pub(super) written: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     epoch: LeaderEpoch,
 }
 
@@ -38,7 +37,7 @@ impl History {
         History {
             life: Life::of(choices),
             before: None,
-            written: BTreeMap::new(),
+            written: SortedMap::new(),
             epoch: LeaderEpoch::new(1),
         }
     }

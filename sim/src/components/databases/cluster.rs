@@ -3,7 +3,7 @@
 use core::fmt::Arguments;
 use core::mem::replace;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Position;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Stored;
 use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
@@ -51,8 +52,8 @@ pub(super) struct Process {
 pub(super) struct Cluster {
     pub(super) random: Stream,
     pub(super) marks: Counts,
-    pub(super) hosts: BTreeMap<NodeId, Host>,
-    pub(super) processes: BTreeMap<NodeId, Process>,
+    pub(super) hosts: SortedMap<NodeId, Host>,
+    pub(super) processes: SortedMap<NodeId, Process>,
     /// Percentage of the messages of transfers that meet a fault.
     pub(super) fault_percent: u64,
     /// What happens during a slow read. `None` if all jobs are fast.
@@ -62,7 +63,7 @@ pub(super) struct Cluster {
     /// An earlier disk of some node.
     pub(super) stale: Disk,
     /// Earlier messages of transfers, by their kind.
-    sent: BTreeMap<u64, Vec<Bytes>>,
+    sent: SortedMap<u64, Vec<Bytes>>,
     now: Instant,
     request: RequestId,
     /// The requests that have no reply yet.
@@ -75,13 +76,13 @@ impl Cluster {
         Cluster {
             random,
             marks: Counts::default(),
-            hosts: BTreeMap::new(),
-            processes: BTreeMap::new(),
+            hosts: SortedMap::new(),
+            processes: SortedMap::new(),
             fault_percent: 0,
             during_read: None,
             reader: None,
             stale: Disk::default(),
-            sent: BTreeMap::new(),
+            sent: SortedMap::new(),
             now: Instant::ORIGIN,
             request: RequestId::default(),
             open: BTreeSet::new(),

@@ -1,12 +1,12 @@
 //! The disk of a database: atomic commits and named files, which share their capacity and their power supply.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use rivven_cluster::driver::{FileBytes, Folder};
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::rows::Rows;
@@ -18,7 +18,7 @@ pub(super) const SPOOL: &str = "state.copy";
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Tables {
     pub(super) rows: Rows,
-    pub(super) journal: BTreeMap<u64, Bytes>,
+    pub(super) journal: SortedMap<u64, Bytes>,
     /// Unused bytes in its file.
     pub(super) padding: usize,
 }
@@ -40,7 +40,7 @@ pub(super) struct File {
 pub(super) struct State {
     pub(super) committed: Arc<Tables>,
     synced: Arc<Tables>,
-    pub(super) files: BTreeMap<String, File>,
+    pub(super) files: SortedMap<String, File>,
     pub(super) capacity: Option<usize>,
     /// Number of changes until the process ends.
     pub(super) changes_left: Option<u64>,

@@ -180,7 +180,8 @@ fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
         }
         2 => tables = foreign(host, random),
         3 | 4 => {
-            if let Some(record) = tables.journal.values_mut().nth_back(below(random, 4)) {
+            let position = tables.journal.len().checked_sub(1 + below(random, 4));
+            if let Some(record) = position.and_then(|position| tables.journal.values_mut().nth(position)) {
                 *record = Bytes::from_static(b"a corrupt record");
             }
         }

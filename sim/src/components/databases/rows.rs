@@ -1,13 +1,13 @@
 //! Rows that prove their own history, and the state machine that keeps them in memory.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, RestoreError, Rules, StateMachine};
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(super) struct Summary {
 }
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
-pub(super) struct Rows(pub(super) BTreeMap<u8, Bytes>);
+pub(super) struct Rows(pub(super) SortedMap<u8, Bytes>);
 
 impl Rows {
     pub(super) fn summary(&self) -> Summary {

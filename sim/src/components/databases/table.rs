@@ -1,12 +1,12 @@
 //! The rows as a [`Database`]. It panics at a call that breaks its contract, which halts the node.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{
     Context, CopyMethod, Database, DatabaseResult, JournalChange, QueryContext, ReceivedFile, Rules, View,
 };
@@ -20,7 +20,7 @@ use super::rows;
 pub(super) const UNREADABLE: &str = "a page is unreadable";
 
 /// The hash chain after each change, as the first node has computed it.
-pub(super) type History = Arc<Mutex<BTreeMap<LogIndex, u64>>>;
+pub(super) type History = Arc<Mutex<SortedMap<LogIndex, u64>>>;
 
 pub(super) struct Table {
     pub(super) disk: Disk,

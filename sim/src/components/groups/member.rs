@@ -1,7 +1,6 @@
 //! A simulated group member: its sans-IO machines, its application, and their messages.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::client::{
     Discontinuity, Group, GroupInput, GroupOutput, GroupRecords, GroupSettings, Reader, ReaderStep, StartAt,
@@ -9,6 +8,7 @@ use rivven_cluster::client::{
 use rivven_cluster::id::{LogIndex, PartitionId};
 use rivven_cluster::kv::{Changes, Operation, Query, Transaction};
 use rivven_cluster::machine::Machine as _;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::topic::Partition;
@@ -36,7 +36,7 @@ impl World {
             [self.random.between(1, 2500), HAND_OVER].map(Duration::from_millis);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
         let group = Group::join(self.keys.clone(), session, settings, partitions, self.instant());
-        let readers = BTreeMap::new();
+        let readers = SortedMap::new();
         self.members.insert(
             session,
             Member { group, readers, partitions, is_working: false, is_leaving: false, paused_until: 0 },

@@ -16,7 +16,7 @@ mod member;
 mod pieces;
 mod topic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::client::{
@@ -26,6 +26,7 @@ use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
 use rivven_cluster::kv::{self, KeyValue, Operation, Page, Query, Scan, Transacted, Transaction};
 use rivven_cluster::primitives::{saturating_u32, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateMachine as _};
 use serde::de::DeserializeOwned;
 
@@ -85,7 +86,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
         partitions: (0..).zip(0..partitions).map(|(number, _)| (number, Partition::default())).collect(),
-        members: BTreeMap::new(),
+        members: SortedMap::new(),
         done: BTreeSet::new(),
         may_repeat: BTreeSet::new(),
         marks: Counts::default(),
@@ -109,8 +110,8 @@ struct World {
     sessions: BTreeSet<LogIndex>,
     keys: GroupKeys,
     topic: TopicId,
-    partitions: BTreeMap<u32, Partition>,
-    members: BTreeMap<LogIndex, Member>,
+    partitions: SortedMap<u32, Partition>,
+    members: SortedMap<LogIndex, Member>,
     /// Records that programs have finished, or whose results were committed.
     done: BTreeSet<Bytes>,
     may_repeat: BTreeSet<Bytes>,
@@ -120,7 +121,7 @@ struct World {
 struct Member {
     group: Group,
     /// Token and reader of each partition.
-    readers: BTreeMap<u32, (LogIndex, Reader)>,
+    readers: SortedMap<u32, (LogIndex, Reader)>,
     partitions: u32,
     is_working: bool,
     is_leaving: bool,

@@ -1,10 +1,11 @@
 //! Valid and invalid changes of the access policy, up to its limits, compared with a model.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::access::{Access, Change, Grant, PolicyError, Principal, Resource, Revocation};
 use rivven_cluster::node::{Caller, Reply};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::grants::draw_grant;
@@ -68,7 +69,7 @@ fn draw_change(draws: &mut Stream) -> Change {
 
 #[derive(Default)]
 struct Model {
-    clients: BTreeMap<Principal, BTreeSet<Grant>>,
+    clients: SortedMap<Principal, BTreeSet<Grant>>,
     revoked: BTreeSet<Revocation>,
 }
 

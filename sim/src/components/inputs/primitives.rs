@@ -1,10 +1,9 @@
 //! Tapes of random draws, shared maps and the length of frames.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::node::Request;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::shared_map::SharedMap;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::{FRAME_BYTES_MAX, Frame, codec};
 
 use super::marks::Mark;
@@ -36,7 +35,7 @@ fn check_tape(draws: &mut Stream) {
 
 /// A shared map behaves like an ordered one, and a change does not affect its copies.
 fn check_map(draws: &mut Stream) {
-    let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+    let (mut map, mut model) = (SharedMap::default(), SortedMap::new());
     for _ in 0..32 {
         let (copy, before) = (map.clone(), model.clone());
         let (key, value) = (draws.below(8), draws.below(3));

@@ -1,7 +1,6 @@
 //! Three production nodes on the two sides of a [`Wire`].
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -16,6 +15,7 @@ use rivven_cluster::partition::metadata::{Command, Election, FEATURE_LEVEL, Meta
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{self, WallSeconds};
 use rivven_cluster::{Client, ClientConfig, KeyValue, PartitionManager};
 use tokio::task::JoinSet;
@@ -45,8 +45,8 @@ pub(super) struct Cluster {
     clock: PausedClock,
     /// Number of sockets that were opened.
     sockets: u16,
-    nodes: BTreeMap<u8, RaftNode>,
-    media: BTreeMap<u8, Medium>,
+    nodes: SortedMap<u8, RaftNode>,
+    media: SortedMap<u8, Medium>,
 }
 
 /// The time of a paused runtime, since the start of the run.
@@ -104,8 +104,8 @@ impl Cluster {
             seed,
             clock,
             sockets: 0,
-            nodes: BTreeMap::new(),
-            media: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            media: SortedMap::new(),
         };
         for host in 1..=FAR_NODE {
             cluster.start_node(host).await;

@@ -1,7 +1,7 @@
 //! A disk in memory that never fails, and takes the same time for each operation.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Snapshot;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep_until};
 
@@ -41,7 +42,7 @@ impl Medium {
         self.lengths().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
     }
 
-    fn lengths(&self) -> BTreeMap<PartitionId, u64> {
+    fn lengths(&self) -> SortedMap<PartitionId, u64> {
         let (_, logs) = &*lock(&self.0);
         let of_records = logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
         of_records.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()

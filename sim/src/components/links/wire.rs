@@ -3,7 +3,6 @@
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -11,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use rivven_cluster::primitives::{lock, to_u64};
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::kit::quic::socket::AlwaysWritable;
@@ -35,15 +35,15 @@ struct State {
     /// For each direction of the link, the time until which it is busy.
     busy_until: [Instant; 2],
     /// Bytes that were sent to the link, by whether they went to the far network, and by their host in the near one.
-    sent: BTreeMap<(bool, IpAddr), u64>,
-    mailboxes: BTreeMap<SocketAddr, Mailbox>,
+    sent: SortedMap<(bool, IpAddr), u64>,
+    mailboxes: SortedMap<SocketAddr, Mailbox>,
     datagrams: u64,
 }
 
 #[derive(Debug, Default)]
 struct Mailbox {
     /// Datagrams by their times of arrival, with their senders.
-    arriving: BTreeMap<(Instant, u64), (SocketAddr, Vec<u8>)>,
+    arriving: SortedMap<(Instant, u64), (SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
 }
 
@@ -67,8 +67,8 @@ impl Wire {
             delay,
             queue,
             busy_until,
-            sent: BTreeMap::new(),
-            mailboxes: BTreeMap::new(),
+            sent: SortedMap::new(),
+            mailboxes: SortedMap::new(),
             datagrams: 0,
         })))
     }
@@ -142,13 +142,13 @@ impl AsyncUdpSocket for Socket {
         let mut state = lock(&self.wire.0);
         let mailbox = state.mailboxes.entry(self.address).or_default();
         mailbox.waker = Some(context.waker().clone());
-        let Some(first) = mailbox.arriving.first_entry() else { return Poll::Pending };
-        if Instant::now() < first.key().0 {
+        let Some((&(due, _), _)) = mailbox.arriving.first_key_value() else { return Poll::Pending };
+        if Instant::now() < due {
             let mut alarm = lock(&self.alarm);
-            alarm.as_mut().reset(first.key().0);
+            alarm.as_mut().reset(due);
             ready!(alarm.as_mut().poll(context));
         }
-        let (from, datagram) = first.remove();
+        let (_, (from, datagram)) = mailbox.arriving.pop_first().expect("a datagram is due");
         let length = datagram.len().min(buffers[0].len());
         buffers[0][..length].copy_from_slice(&datagram[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };

@@ -1,7 +1,7 @@
 //! Three nodes on an even network, whose steps and jobs take time.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rivven_cluster::effort;
@@ -14,6 +14,7 @@ use rivven_cluster::node::{
 use rivven_cluster::primitives::{saturating_u32, to_u64};
 use rivven_cluster::raft::Body;
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use crate::kit::runtime::event_queue::Queue;
@@ -39,7 +40,7 @@ pub(super) struct Host {
 pub(super) struct World {
     pub(super) now: Instant,
     pub(super) random: Stream,
-    pub(super) hosts: BTreeMap<NodeId, Host>,
+    pub(super) hosts: SortedMap<NodeId, Host>,
     /// Longest time that a message takes. It takes at least half as long.
     pub(super) latency: Duration,
     /// Numbers of successful requests, and of heartbeats.
@@ -48,7 +49,7 @@ pub(super) struct World {
     limits: Limits,
     queue: Queue<(NodeId, u64, Input)>,
     /// Arrival of the last message on each link. No message overtakes another.
-    links: BTreeMap<(NodeId, NodeId), Instant>,
+    links: SortedMap<(NodeId, NodeId), Instant>,
     request: RequestId,
 }
 

@@ -1,7 +1,5 @@
 //! A model of the key-value store that never forgets a change.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::StateMachine;
 use rivven_cluster::id::LogIndex;
@@ -12,6 +10,7 @@ use rivven_cluster::kv::{
 };
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
 
@@ -30,8 +29,8 @@ const EXACT_SCANS: u16 = 6;
 pub(super) struct Keys {
     names: Vec<Bytes>,
     values: Vec<Bytes>,
-    current: BTreeMap<Bytes, Bytes>,
-    holders: BTreeMap<Bytes, LogIndex>,
+    current: SortedMap<Bytes, Bytes>,
+    holders: SortedMap<Bytes, LogIndex>,
     writes: Vec<Write>,
     /// Index of the first transaction.
     history_start: Option<LogIndex>,
@@ -254,7 +253,7 @@ impl Keys {
                 self.writes.iter().rfind(|it| it.key == key && scan.at.is_none_or(|at| it.at <= at))?;
             Some((&write.key, write.value.as_ref()?))
         };
-        let expected: BTreeMap<_, _> = self.names.iter().filter(is_in_page).filter_map(entry).collect();
+        let expected: SortedMap<_, _> = self.names.iter().filter(is_in_page).filter_map(entry).collect();
         assert!(
             page.entries.iter().map(|(key, entry)| (key, &entry.value)).eq(expected),
             "wrong page for {scan:?}"

@@ -1,12 +1,12 @@
 //! The rules of a session: it serves its owner while it lives, and applies each command at most once.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::access::Principal;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Applied, ClusterTime, Ticket};
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::entries::Stamp;
 use super::marks::Mark;
@@ -27,7 +27,7 @@ pub(super) struct Session {
     pub(super) may_be_evicted: bool,
     /// The restricted client that has sent commands.
     pub(super) claimant: Option<Principal>,
-    pub(super) answers: BTreeMap<u64, Bytes>,
+    pub(super) answers: SortedMap<u64, Bytes>,
 }
 
 /// One use of a session.

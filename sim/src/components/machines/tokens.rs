@@ -1,13 +1,13 @@
 //! Draws changes of join tokens and admissions, and checks their effect on the stored tables.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::directory::Directory;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Sessions;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,8 @@ type Key = [u8; 32];
 /// Mirrors the private type of the cluster state, as do the types below.
 #[derive(Default, Deserialize, PartialEq)]
 pub(super) struct Enrollment {
-    tokens: BTreeMap<Key, Token>,
-    admissions: BTreeMap<u64, Admission>,
+    tokens: SortedMap<Key, Token>,
+    admissions: SortedMap<u64, Admission>,
     last: Option<u64>,
 }
 

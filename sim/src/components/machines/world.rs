@@ -2,7 +2,6 @@
 
 use core::num::NonZeroU16;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::access::{ACCESS_CHANGES, ACCESS_CONTROL, Access, Change, Grant, Revocation};
@@ -17,6 +16,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::session::{
     Applied, ClusterTime, LEASES, Proposal, Release, SESSIONS_END, SESSIONS_MAX, Ticket,
 };
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::{StateMachine as _, Typed};
 
@@ -58,7 +58,7 @@ pub(super) struct World {
     restored: Replica,
     keys: Keys,
     total: Total,
-    sessions: BTreeMap<LogIndex, Session>,
+    sessions: SortedMap<LogIndex, Session>,
     enrollment: Enrollment,
 }
 
@@ -82,7 +82,7 @@ impl World {
             restored: empty.clone(),
             empty,
             total: Total::default(),
-            sessions: BTreeMap::new(),
+            sessions: SortedMap::new(),
             enrollment: Enrollment::default(),
         }
     }

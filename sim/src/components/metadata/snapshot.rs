@@ -1,12 +1,13 @@
 //! Damages snapshots of the metadata. Decoding must accept exactly those that are still consistent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, PartitionEpoch, TopicId};
 use rivven_cluster::partition::metadata::{
     ActivePlan, Metadata, NodeRecord, NodeState, Partition, PlanId, Reassignment, Topic,
 };
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +18,9 @@ use super::validity::{is_replica_set, is_valid_spec};
 #[derive(Deserialize, Serialize)]
 struct Snapshot {
     feature_level: u16,
-    nodes: BTreeMap<NodeId, NodeRecord>,
-    topics: BTreeMap<TopicId, Topic>,
-    names: BTreeMap<String, TopicId>,
+    nodes: SortedMap<NodeId, NodeRecord>,
+    topics: SortedMap<TopicId, Topic>,
+    names: SortedMap<String, TopicId>,
     plan: Option<ActivePlan>,
     last_plan: Option<PlanId>,
 }

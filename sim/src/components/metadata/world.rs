@@ -2,7 +2,6 @@
 
 use core::num::NonZeroU16;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::{BootId, NodeEpoch, NodeId, PartitionId, Token};
 use rivven_cluster::knobs::{Knob, Knobs};
@@ -15,6 +14,7 @@ use rivven_cluster::partition::planner::steps::Limits;
 use rivven_cluster::partition::planning;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::commands::{self, any_node, any_nodes, small};
@@ -38,9 +38,9 @@ pub(super) struct World {
     settings: Settings,
     controller: Controller,
     /// The processes that are running.
-    processes: BTreeMap<NodeId, Registration>,
+    processes: SortedMap<NodeId, Registration>,
     /// Time of the last heartbeat that the controller received in each session.
-    heard: BTreeMap<NodeEpoch, Instant>,
+    heard: SortedMap<NodeEpoch, Instant>,
     /// Commands that were proposed, and may still be applied.
     in_flight: Vec<Command>,
 }
@@ -64,8 +64,8 @@ impl World {
             log: Log::default(),
             settings,
             controller: Controller::start(settings, now),
-            processes: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            processes: SortedMap::new(),
+            heard: SortedMap::new(),
             in_flight: Vec::new(),
         }
     }

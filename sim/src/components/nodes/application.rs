@@ -1,10 +1,11 @@
 //! A key-value map that reports the commands that it applies, and uses a drawn part of the optional methods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules};
 use rivven_cluster::{KeyValue, StateMachine};
 
@@ -14,7 +15,7 @@ pub(super) const PANICKING_QUERY: &[u8] = b"panic";
 pub(super) const VERBOSE_COMMAND: &[u8] = b"verbose";
 
 /// The indexes at which any node has applied each command.
-pub(super) type Applied = Arc<Mutex<BTreeMap<Bytes, BTreeSet<LogIndex>>>>;
+pub(super) type Applied = Arc<Mutex<SortedMap<Bytes, BTreeSet<LogIndex>>>>;
 
 /// The differences from a plain [`KeyValue`].
 #[derive(Clone, Copy, Debug, Default)]

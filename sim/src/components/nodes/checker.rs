@@ -1,11 +1,12 @@
 //! The rules for the replies and the messages of the nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, RequestId};
 use rivven_cluster::node::{CallId, Event, Message, OpaqueReply, Rejection, Reply, SnapshotMessage};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::application::Applied;
@@ -39,14 +40,14 @@ pub(super) struct Checker {
     /// Number of requests that have succeeded.
     pub(super) answered: usize,
     /// The requests without a reply, by node.
-    pub(super) pending: BTreeMap<(u64, RequestId), Expected>,
+    pub(super) pending: SortedMap<(u64, RequestId), Expected>,
     lies: bool,
     outcomes: Vec<(Bytes, Reply)>,
     /// For each node, the exports that it certainly had, with the time at which each one began.
-    exports: BTreeMap<u64, BTreeMap<u64, Instant>>,
+    exports: SortedMap<u64, SortedMap<u64, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
     decided: BTreeSet<CallId>,
-    snapshot_lengths: BTreeMap<LogIndex, u64>,
+    snapshot_lengths: SortedMap<LogIndex, u64>,
 }
 
 impl Checker {

@@ -1,6 +1,6 @@
 //! The driver of three nodes, with their disks and the messages between them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rivven_cluster::access::Sender;
@@ -12,6 +12,7 @@ use rivven_cluster::node::{
     Storage, StoreTask, WriteBatch,
 };
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 use super::application::Application;
@@ -26,8 +27,8 @@ const WARM_UP: Duration = Duration::from_millis(350);
 pub(super) struct World {
     pub(super) draws: Stream,
     pub(super) now: Instant,
-    pub(super) processes: BTreeMap<u64, Process>,
-    disks: BTreeMap<u64, Disk>,
+    pub(super) processes: SortedMap<u64, Process>,
+    disks: SortedMap<u64, Disk>,
     /// Encoded messages in flight, each with its sender and its recipient.
     pub(super) wire: VecDeque<(u64, u64, Vec<u8>)>,
     starts: u64,
@@ -53,8 +54,8 @@ impl World {
             lies,
             draws,
             now: Instant::ORIGIN,
-            processes: BTreeMap::new(),
-            disks: BTreeMap::new(),
+            processes: SortedMap::new(),
+            disks: SortedMap::new(),
             wire: VecDeque::new(),
             starts: 0,
             expects_alarms: false,

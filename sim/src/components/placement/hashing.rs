@@ -1,9 +1,10 @@
 //! Compares the hash ring and rendezvous hashing with a model that sorts all nodes for each key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::partition::{HashRing, Moved, RackPolicy, Rendezvous, RingError, RingNode, hash};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// Number of membership changes in one run.
 const CHANGES: usize = 16;
@@ -14,7 +15,7 @@ const POINTS_MAX: u32 = 1 << 20;
 #[derive(Clone)]
 struct Members {
     points: u32,
-    nodes: BTreeMap<String, RingNode>,
+    nodes: SortedMap<String, RingNode>,
     ring: HashRing,
     rendezvous: Rendezvous,
 }
@@ -24,7 +25,7 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
     let points = 1 << draws.below(4);
     let mut members = Members {
         points,
-        nodes: BTreeMap::new(),
+        nodes: SortedMap::new(),
         ring: HashRing::new(points),
         rendezvous: Rendezvous::new(),
     };
@@ -33,7 +34,7 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
         let before = members.clone();
         members.change(draws);
         if narrates {
-            println!("look up keys on {:?}", members.nodes.values());
+            println!("look up keys on {:?}", Vec::from_iter(members.nodes.values()));
         }
         members.check_equality(draws, &before);
         let keys: Vec<u64> = (0..draws.below(12)).map(|_| any_key(draws)).collect();

@@ -1,7 +1,5 @@
 //! The members and the network between them, with the rules that their outputs must follow.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId, RequestId, Term};
 use rivven_cluster::machine::Machine;
@@ -11,6 +9,7 @@ use rivven_cluster::raft::{
     Snapshot,
 };
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::marks::Mark;
@@ -31,9 +30,9 @@ pub(super) struct Group {
     /// Member whose incoming messages are lost.
     pub(super) isolated: Option<usize>,
     /// Leader of each term (Raft §5.2).
-    leaders: BTreeMap<Term, NodeId>,
+    leaders: SortedMap<Term, NodeId>,
     /// Entry that was applied at each index (Raft §5.4.3).
-    pub(super) committed: BTreeMap<LogIndex, Entry>,
+    pub(super) committed: SortedMap<LogIndex, Entry>,
     /// The committed memberships, oldest first.
     pub(super) memberships: Vec<Membership>,
     pub(super) requests: u64,
@@ -61,8 +60,8 @@ impl Group {
             members: membership.members().map(start).collect(),
             wire: Vec::new(),
             isolated: None,
-            leaders: BTreeMap::new(),
-            committed: BTreeMap::new(),
+            leaders: SortedMap::new(),
+            committed: SortedMap::new(),
             memberships: vec![membership.clone()],
             requests: 0,
             has_lied: false,

@@ -1,10 +1,11 @@
 //! One member of the group: its Raft machine, its disk, and the work that waits for either.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use rivven_cluster::id::{BootId, LogIndex, NodeId, RequestId};
 use rivven_cluster::raft::{Entry, Message, Persist, Raft, ReadyNumber, Recovered, Role};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::settings::Settings;
@@ -27,7 +28,7 @@ pub(super) struct Member {
     /// Requests without a reply.
     pub(super) requests: BTreeSet<RequestId>,
     /// Read rounds without a reply, each with the last entry that any member had applied at its start.
-    pub(super) reads: BTreeMap<u64, LogIndex>,
+    pub(super) reads: SortedMap<u64, LogIndex>,
     /// Followers that wait for a snapshot.
     pub(super) transfers: BTreeSet<NodeId>,
 }
@@ -49,7 +50,7 @@ impl Member {
             unapplied: VecDeque::new(),
             is_stalled: false,
             requests: BTreeSet::new(),
-            reads: BTreeMap::new(),
+            reads: SortedMap::new(),
             transfers: BTreeSet::new(),
         }
     }

@@ -1,10 +1,11 @@
 //! Draws memberships and changes, and checks them against a model that has one status for each node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::raft::{BIRTH, Change, MEMBERS_MAX, Membership, Step};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use serde_json::json;
 
 use crate::cluster::world::identities::node_id;
@@ -18,7 +19,7 @@ enum Status {
     Removed,
 }
 
-type Model = BTreeMap<NodeId, Status>;
+type Model = SortedMap<NodeId, Status>;
 
 /// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
 pub(super) fn draw_founders(draws: &mut Stream) -> Membership {

@@ -1,13 +1,14 @@
 //! A model of the partition's log, which checks each change that the node requests.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use rivven_cluster::id::{Offset, ProducerId};
 use rivven_cluster::partition::log::What;
 use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::primitives::saturating_u32;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(super) const RETENTION_SECONDS: u32 = 100;
@@ -20,9 +21,9 @@ pub(super) struct Log {
     /// The batches, each with the time of its append.
     batches: VecDeque<(Batch, Instant)>,
     /// Next sequence number of each producer that has written since the log last lost records.
-    pub(super) sequences: BTreeMap<ProducerId, u64>,
+    pub(super) sequences: SortedMap<ProducerId, u64>,
     /// The lowest timestamp that was ever appended at each offset. A batch may inherit that of a later one.
-    timestamps: BTreeMap<Offset, WallSeconds>,
+    timestamps: SortedMap<Offset, WallSeconds>,
 }
 
 impl Log {

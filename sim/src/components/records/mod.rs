@@ -18,7 +18,6 @@ mod replies;
 mod requests;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, ReadId, RequestId, TopicId};
@@ -30,6 +29,7 @@ use rivven_cluster::partition::replicas::io::PartitionRequest;
 use rivven_cluster::partition::replicas::{Marks, Replicas, Settings};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 use self::log::{Log, RETENTION_SECONDS, RETRIES_WITHIN};
@@ -94,7 +94,7 @@ struct World {
     /// Reads in progress, each with its result if the disk has already executed it.
     reads: Vec<(ReadId, Read, Option<Vec<Batch>>)>,
     last_request: RequestId,
-    pending: BTreeMap<RequestId, PartitionRequest>,
+    pending: SortedMap<RequestId, PartitionRequest>,
 }
 
 impl World {
@@ -128,7 +128,7 @@ impl World {
             writing: None,
             reads: Vec::new(),
             last_request: RequestId::new(0),
-            pending: BTreeMap::new(),
+            pending: SortedMap::new(),
         }
     }
 

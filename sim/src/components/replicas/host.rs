@@ -1,7 +1,6 @@
 //! A simulated node: its process, if it runs, and its disk.
 
 use core::hash::{Hash, Hasher};
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeEpoch, NodeId, Offset};
@@ -9,6 +8,7 @@ use rivven_cluster::partition::replica::epochs::Epochs;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replica::{Extent, Mark, Replica, Stats, Stored};
 use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
 /// A record: the leader epoch in which it was written, and its value.
@@ -116,7 +116,7 @@ pub(super) struct Host {
     /// High watermark that was stored with the last sync.
     pub(super) checkpoint: u64,
     /// Leader epoch of the last fetch that it has answered for each follower.
-    pub(super) fetches: BTreeMap<NodeId, LeaderEpoch>,
+    pub(super) fetches: SortedMap<NodeId, LeaderEpoch>,
 }
 
 /// Everything that decides what the node does next, except the metadata that it has applied.
@@ -142,7 +142,7 @@ impl Host {
             syncing: None,
             is_dirty: false,
             checkpoint: 0,
-            fetches: BTreeMap::new(),
+            fetches: SortedMap::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The simulated cluster: the metadata, the nodes, and the messages in flight.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use core::time::Duration;
@@ -17,6 +17,7 @@ use rivven_cluster::partition::replica::{Replica, Settings, View};
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::Counts;
@@ -64,10 +65,10 @@ pub(super) struct World {
     /// Copies of messages that are delayed for a long time.
     pub(super) duplicates: Vec<Packet>,
     /// Committed records by offset.
-    pub(super) committed: BTreeMap<u64, Record>,
+    pub(super) committed: SortedMap<u64, Record>,
     /// Leader of each epoch.
-    pub(super) leaders: BTreeMap<LeaderEpoch, NodeId>,
-    pub(super) asked: BTreeMap<RequestId, PendingProduce>,
+    pub(super) leaders: SortedMap<LeaderEpoch, NodeId>,
+    pub(super) asked: SortedMap<RequestId, PendingProduce>,
     /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
     /// discard complete replicas, so fewer disks may be lost than the topic promises.
     pub(super) gave_up_copies: bool,
@@ -78,7 +79,7 @@ pub(super) struct World {
     /// Leader epoch of the last unclean election. Nothing is promised of what earlier leaders commit.
     pub(super) baseline: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
-    pub(super) acknowledged: BTreeMap<u64, u64>,
+    pub(super) acknowledged: SortedMap<u64, u64>,
     /// Number of disks that may still be lost.
     pub(super) losses_left: u64,
     /// Lowest `min_in_sync` that the topic may have: one more than the number of disks that may be lost.
@@ -136,14 +137,14 @@ impl World {
             hosts: (1..=nodes).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
             wire: Vec::new(),
             duplicates: Vec::new(),
-            committed: BTreeMap::new(),
-            leaders: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            committed: SortedMap::new(),
+            leaders: SortedMap::new(),
+            asked: SortedMap::new(),
             gave_up_copies: false,
             deleted: BTreeSet::new(),
             elects_uncleanly: false,
             baseline: LeaderEpoch::default(),
-            acknowledged: BTreeMap::new(),
+            acknowledged: SortedMap::new(),
             losses_left,
             min_in_sync_least: u16::try_from(losses_left).expect("a few") + 1,
             values: 0,

@@ -4,11 +4,11 @@
 
 use core::net::{Ipv6Addr, SocketAddr};
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
 use super::theory::{is_whole, mass_failure_limit, suspicion_longest};
@@ -132,7 +132,7 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     let mut world = World::new(Setting { latency, ..Setting::new(members, seed) });
     world.is_checked = true;
     let has_restarts = draws.chance(1, 2);
-    let mut read = BTreeMap::new();
+    let mut read = SortedMap::new();
     for round in 1..=12_u8 {
         for slot in 0..world.slots() {
             let length = [1, 64, 65, 200, 5000][between(&mut draws, 0, 4)];
@@ -163,7 +163,7 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
 }
 
 /// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous one.
-fn find_older_value(world: &World, read: &mut BTreeMap<(usize, u32, usize), Option<u8>>) -> Option<String> {
+fn find_older_value(world: &World, read: &mut SortedMap<(usize, u32, usize), Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slots() {
             let value = swim.metadata(id_of(owner)).first().copied();

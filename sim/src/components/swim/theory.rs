@@ -14,9 +14,9 @@
 //! * *False suspicions* with independent loss p and k helpers: `(1 - (1-p)²)(1 - (1-p)⁴)^k` per probe.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Caution, Event, Input, State, Swim};
 
 use super::world::{ReportedEvent, Setting, World, id_of, is_death, slot_of};
@@ -389,7 +389,7 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
     let each_second = (members / 20 / 60).max(1);
-    let (mut down, mut next) = (BTreeMap::<u64, Vec<usize>>::new(), 3);
+    let (mut down, mut next) = (SortedMap::<u64, Vec<usize>>::new(), 3);
     for second in 0..minutes * 60 {
         for _ in 0..each_second {
             if world.swim(next).is_some() {

@@ -1,8 +1,9 @@
 //! Counts the effects of faults by kind, and the faults that had any effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::primitives::to_u64;
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::FaultKind;
@@ -10,7 +11,7 @@ use super::FaultKind;
 /// Number of effects of each kind of fault.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Effects {
-    by_kind: BTreeMap<FaultKind, u64>,
+    by_kind: SortedMap<FaultKind, u64>,
     /// IDs of the faults that had an effect.
     effective: BTreeSet<u64>,
 }

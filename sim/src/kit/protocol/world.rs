@@ -1,10 +1,11 @@
 //! The trait of a protocol, and the state that its checks can inspect: nodes, disks, and client requests with their replies.
 
 use core::fmt::Debug;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::machine::Machine;
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::action::{Action, RequestId, Setting, Start, Verdict};
@@ -236,7 +237,7 @@ impl<P: Protocol> Node<P> {
 pub(super) struct Running<P: Protocol> {
     pub(super) machine: P::Machine,
     /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
-    pub(super) timers: BTreeMap<(Instant, u64), Input<P>>,
+    pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
     pub(super) timers_set: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
     pub(super) wakes_at: Option<u64>,
@@ -246,7 +247,7 @@ pub(super) struct Running<P: Protocol> {
 
 impl<P: Protocol> Running<P> {
     pub(super) fn new(machine: P::Machine) -> Running<P> {
-        Running { machine, timers: BTreeMap::new(), timers_set: 0, wakes_at: None, paused: None }
+        Running { machine, timers: SortedMap::new(), timers_set: 0, wakes_at: None, paused: None }
     }
 
     /// Sets a timer. The process gets the input when its clock shows `due`.
@@ -263,8 +264,7 @@ impl<P: Protocol> Running<P> {
 
     /// Removes the first timer that is due at `now`, and returns its input.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Input<P>> {
-        let timer = self.timers.first_entry().filter(|timer| timer.key().0 <= now)?;
-        Some(timer.remove())
+        self.timers.pop_first_if(|key, _| key.0 <= now).map(|(_, timer)| timer)
     }
 }
 

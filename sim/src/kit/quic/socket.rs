@@ -9,7 +9,7 @@
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use rivven_cluster::primitives::lock;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::{Instant, Sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,9 +41,9 @@ pub(crate) struct Datagrams {
 /// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
 #[derive(Default)]
 struct SocketTable {
-    hosts: BTreeMap<IpAddr, Host>,
+    hosts: SortedMap<IpAddr, Host>,
     bound: BTreeSet<SocketAddr>,
-    mailboxes: BTreeMap<SocketAddr, Mailbox>,
+    mailboxes: SortedMap<SocketAddr, Mailbox>,
     sent: u64,
     /// Whether a process is being dropped. quinn then refuses pending connections, which a crashed process must not do.
     is_muted: bool,
@@ -51,7 +52,7 @@ struct SocketTable {
 /// Datagrams in flight to one socket, ordered by the time when they are due. Those of the same time keep their order.
 #[derive(Default)]
 struct Mailbox {
-    arriving: BTreeMap<(u64, u64), (SocketAddr, Vec<u8>)>,
+    arriving: SortedMap<(u64, u64), (SocketAddr, Vec<u8>)>,
     /// Wakes the task that waits for the next datagram.
     waker: Option<Waker>,
 }

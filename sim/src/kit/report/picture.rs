@@ -1,11 +1,12 @@
 //! The contents of a picture: events in lanes, arrows between them, faults, and the states of nodes.
 
 use core::fmt::{self, Debug};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Input, Output, Peer};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -106,13 +107,13 @@ pub struct Picture {
     most: usize,
     pub(super) arrows: Vec<Arrow>,
     /// Arrows that have not arrived, by message.
-    open: BTreeMap<Key, VecDeque<usize>>,
+    open: SortedMap<Key, VecDeque<usize>>,
     /// The last arrow that arrived, by message. Further arrivals are copies of it.
-    arrived: BTreeMap<Key, usize>,
+    arrived: SortedMap<Key, usize>,
     /// Client request that arrives with the next input.
     expected: Option<Key>,
     pub(super) bands: Vec<Band>,
-    pub(super) node_views: BTreeMap<Lane, Vec<(u64, NodeView)>>,
+    pub(super) node_views: SortedMap<Lane, Vec<(u64, NodeView)>>,
 }
 
 impl Picture {
@@ -124,11 +125,11 @@ impl Picture {
             first: 0,
             most: most.max(1),
             arrows: Vec::new(),
-            open: BTreeMap::new(),
-            arrived: BTreeMap::new(),
+            open: SortedMap::new(),
+            arrived: SortedMap::new(),
             expected: None,
             bands: Vec::new(),
-            node_views: BTreeMap::new(),
+            node_views: SortedMap::new(),
         }
     }
 

@@ -1,12 +1,12 @@
 //! The order of messages: each one arrives after the earlier ones on its path, unless a fault lets it overtake them.
 
-use std::collections::BTreeMap;
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::kit::faults::Host;
 
 /// Arrival time of the last message on each path, in nanoseconds.
 #[derive(Clone, Debug, Default)]
-pub struct Arrivals(BTreeMap<(Host, Host), u64>);
+pub struct Arrivals(SortedMap<(Host, Host), u64>);
 
 impl Arrivals {
     /// Returns the arrival time of a message that would arrive at `at` if it were alone on its path.

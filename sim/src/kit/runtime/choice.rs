@@ -4,10 +4,9 @@
 //! effect of one fault on one path. So if a fault is removed from the plan, the others keep all their draws.
 //! This makes it possible to shrink plans, and to find out what would have happened without a fault.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 
 /// A kind of decision.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -53,13 +52,13 @@ impl Draw {
 #[derive(Clone, Debug)]
 pub struct Choices {
     seed: Seed,
-    streams: BTreeMap<(Draw, u64), Stream>,
+    streams: SortedMap<(Draw, u64), Stream>,
 }
 
 impl Choices {
     /// Creates the streams of a run.
     pub fn new(seed: Seed) -> Choices {
-        Choices { seed, streams: BTreeMap::new() }
+        Choices { seed, streams: SortedMap::new() }
     }
 
     /// Draws from `0..bound`.

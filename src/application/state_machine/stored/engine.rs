@@ -1,7 +1,7 @@
 //! Applies calls to a database in batches, and answers those that it already contains from its journal.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use crate::application::state_machine::{CallError, RestoreError, StateMachine};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 /// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
@@ -123,7 +124,7 @@ pub(super) struct Engine {
     /// The oldest view that was open at the last sync.
     view_at_sync: Option<Weak<()>>,
     pub(super) readers: Readers,
-    pub(super) receivers: BTreeMap<NodeId, Receiver>,
+    pub(super) receivers: SortedMap<NodeId, Receiver>,
     /// The receiver for which the journal is longer than its limit.
     pub(super) trim_waits_for: Option<NodeId>,
     /// Whether the last trim deleted as many records as one commit may.
@@ -188,7 +189,7 @@ impl Engine {
             open_views: Vec::new(),
             view_at_sync: None,
             readers: Readers::default(),
-            receivers: BTreeMap::new(),
+            receivers: SortedMap::new(),
             trim_waits_for: None,
             #[cfg(feature = "knobs")]
             is_trimming: false,

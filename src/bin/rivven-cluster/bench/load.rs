@@ -1,6 +1,5 @@
 //! The load generator: callers that share a few connections.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,6 +15,7 @@ use rivven_cluster::quic::{
     ProducerSettings, StartAt, system_entropy,
 };
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ pub struct Load {
     /// Partition manager of each connection; empty before the first topic is created.
     managers: Vec<Arc<PartitionManager>>,
     /// Producers of each topic, one for each connection.
-    producers: BTreeMap<Work, Vec<Arc<Producer>>>,
+    producers: SortedMap<Work, Vec<Arc<Producer>>>,
     entropy: Seed,
     runs: u64,
     /// Number of keys.
@@ -109,7 +109,7 @@ pub struct Measured {
 
 impl Load {
     pub fn new(connections: Vec<Client>, keys: u64) -> Result<Load, Failure> {
-        let (managers, producers) = (Vec::new(), BTreeMap::new());
+        let (managers, producers) = (Vec::new(), SortedMap::new());
         Ok(Load { connections, managers, producers, entropy: system_entropy()?, runs: 0, keys })
     }
 

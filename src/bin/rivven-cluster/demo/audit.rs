@@ -1,12 +1,12 @@
 //! The audit: compares the answers that clients received with the logs of all nodes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rivven_cluster::id::{LogIndex, PeerName};
 use rivven_cluster::quic::Client;
 use rivven_cluster::raft::Entry;
 use rivven_cluster::session::command_in;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::workload::Ledger;
 use crate::cluster::Cluster;
@@ -68,7 +68,7 @@ pub async fn audit(
             return Err(lost(&format!("the logs of nodes 1 and {node} differ")));
         }
     }
-    let mut places: BTreeMap<&[u8], Vec<u64>> = BTreeMap::new();
+    let mut places: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
     for entry in log {
         if let Some((_, command)) = entry.command().and_then(|command| command_in(command)) {
             places.entry(command).or_default().push(entry.at.index.value());

@@ -1,6 +1,5 @@
 //! Records: a topic on all three nodes, a killed leader, and a check of every replica.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use rivven_cluster::quic::{
     RouteBy,
 };
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 
 use super::audit::lost;
@@ -188,7 +188,7 @@ async fn audit(
     partitions: &PartitionManager,
     outcomes: ProduceResults,
 ) -> Result<Audited, Failure> {
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     for number in 0..PARTITIONS {
         let places = outcomes.acknowledged.iter().filter(|(partition, ..)| *partition == number);
         let end = places.map(|(.., place)| place.plus(1)).max().unwrap_or_default();
@@ -208,7 +208,7 @@ async fn audit(
             }
         }
     }
-    let mut last = BTreeMap::new();
+    let mut last = SortedMap::new();
     for (partition, caller, number, place) in &outcomes.acknowledged {
         if found.get(number.to_string().as_bytes()) != Some(&(*partition, *place)) {
             return Err(lost(&format!("record {number} is not at offset {place} of partition {partition}")));

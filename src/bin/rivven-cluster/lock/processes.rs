@@ -1,14 +1,15 @@
 //! Finds and signals the descendants of a process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, io};
 
+use rivven_cluster::sorted_map::SortedMap;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Process IDs, by the process that has started them.
-type Started = BTreeMap<i32, Vec<i32>>;
+type Started = SortedMap<i32, Vec<i32>>;
 
 /// Sends a signal to all processes below `root`. Returns those to which this user may not send it.
 pub fn signal_below(root: i32, signal: Signal) -> Vec<i32> {

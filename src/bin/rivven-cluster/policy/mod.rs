@@ -3,12 +3,12 @@
 mod grants;
 mod issue;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use rivven_cluster::access::{CertificateId, Grant, Permissions, Policy, Principal, Revocation, Sender};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
+use rivven_cluster::sorted_map::SortedMap;
 use serde_json::json;
 
 use self::grants::{GrantOptions, listed};
@@ -269,7 +269,7 @@ async fn note_unseen(client: &Client, subject: Revocation) {
 
 fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
     if is_json {
-        let clients: BTreeMap<_, _> =
+        let clients: SortedMap<_, _> =
             policy.clients().map(|(name, grants)| (name.to_string(), grants)).collect();
         let (mut names, mut certificates) = (Vec::new(), Vec::new());
         for revocation in policy.revocations() {

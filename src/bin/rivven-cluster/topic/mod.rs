@@ -3,7 +3,6 @@
 mod elect;
 mod trim;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::quic::{
     Consumer, NewTopic, Offsets, PartitionError, PartitionManager, StartAt, TopicChanges,
 };
+use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -166,7 +166,7 @@ struct Extent {
     high_watermark: Offset,
     end: Offset,
     /// Number of records that each follower lacks, as far as the leader knows.
-    lag: BTreeMap<NodeId, u64>,
+    lag: SortedMap<NodeId, u64>,
 }
 
 /// Maximum time to wait for the offsets of a partition.

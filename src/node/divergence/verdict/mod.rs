@@ -12,13 +12,14 @@
 //! quorum has this node's state again. A suspicion stops a rollout that has too few witnesses, as among nodes of an earlier release.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::state_hash;
 use crate::application::state_machine::{Hashes, Rules};
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -35,7 +36,7 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(in crate::node) struct Verdict {
     /// The oldest and the latest version that this node's binary supports.
     versions: (u16, u16),
-    rounds: BTreeMap<LogIndex, Round>,
+    rounds: SortedMap<LogIndex, Round>,
     last_audit: LogIndex,
     /// Index of the last round that has decided whether this node is outvoted.
     decided_at: LogIndex,
@@ -49,7 +50,7 @@ pub(in crate::node) struct Verdict {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Round {
     feature_level: u16,
-    hashes: BTreeMap<NodeId, Hashes>,
+    hashes: SortedMap<NodeId, Hashes>,
     claim: Option<Claim>,
 }
 
@@ -90,7 +91,7 @@ impl Verdict {
     /// Begins the round of the mark that was just applied.
     pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
-        self.rounds.insert(cx.applied, Round { feature_level, hashes: BTreeMap::new(), claim: None });
+        self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), claim: None });
         let oldest = self.rounds.keys().copied().filter(|at| *at != self.last_audit).nth_back(MARKS_MAX);
         if let Some(oldest) = oldest {
             self.rounds.remove(&oldest);

@@ -30,13 +30,14 @@ pub(in crate::node) mod enrolling;
 
 use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use self::enrolling::{has_last_copy, is_enrolling, review_enrollment, silence};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId, Token};
 use crate::base::primitives::to_usize;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
@@ -55,13 +56,13 @@ const PATIENCE_FACTOR: u32 = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct MemberTracker {
     /// Time of the last message from each member, in this leadership.
-    heard: BTreeMap<NodeId, Instant>,
+    heard: SortedMap<NodeId, Instant>,
     /// Time since which each member has been active without a break, in this leadership.
-    active_since: BTreeMap<NodeId, Instant>,
+    active_since: SortedMap<NodeId, Instant>,
     /// Time since which this leader knows each member that is suspended.
-    suspended_since: BTreeMap<NodeId, Instant>,
+    suspended_since: SortedMap<NodeId, Instant>,
     /// Current catch-up round of each learner: the index to reach, and the start of the round.
-    rounds: BTreeMap<NodeId, (LogIndex, Instant)>,
+    rounds: SortedMap<NodeId, (LogIndex, Instant)>,
     /// Learners whose last round was fast enough.
     caught_up: BTreeSet<NodeId>,
     /// Time of the next review of the learners.

@@ -22,7 +22,7 @@
 //! Until the node has a snapshot again, it neither votes nor acknowledges entries. The leader rejects a node that
 //! announces a member's ID with an *empty* disk, because the old disk may still be in use on another host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,7 @@ use super::changes::{MemberTracker, listing_of};
 use crate::application::state_machine::OtherRules;
 use crate::base::id::{LogIndex, NodeId, PeerName, Token};
 use crate::base::machine::Machine;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
@@ -59,7 +60,7 @@ pub(in crate::node) struct JoinState {
     /// Number of the last [`Notice::Prove`] that this node sent.
     last_question: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
-    challenges: BTreeMap<NodeId, CallId>,
+    challenges: SortedMap<NodeId, CallId>,
     /// Number of members that were dialled so far to find the cluster.
     dialled: usize,
     /// Members that have reported the removal of this node.

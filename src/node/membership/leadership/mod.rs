@@ -25,12 +25,12 @@
 //! priority, and at least the delay for which it has resigned. A probation that soon follows another one is twice as long.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::changes::MemberTracker;
 use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -58,7 +58,7 @@ pub(in crate::node) struct Leadership {
     /// Whether this node leads or is a candidate, so that a probation follows if it loses.
     contends: bool,
     /// Number of consecutive reviews in which each voter has outranked this leader.
-    rivals: BTreeMap<NodeId, u32>,
+    rivals: SortedMap<NodeId, u32>,
     /// Transfers that this leader has begun in its term. Each one blocks commands until it fails.
     attempts: u32,
     probation: Probation,

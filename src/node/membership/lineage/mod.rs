@@ -23,11 +23,12 @@
 //! It dials such a foreign node only if their founders differ, and only while it does not reach the member.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::lineage::{LINEAGE, Lineage, Origin, draw_id};
 use crate::cluster_state::session::ControlEntry;
@@ -49,7 +50,7 @@ pub(in crate::node) struct Lineages {
     unconfirmed: BTreeSet<PeerName>,
     greets_at: Instant,
     /// Nodes of other lineages, each with the time until which that counts.
-    foreign: BTreeMap<NodeId, (Lineage, Instant)>,
+    foreign: SortedMap<NodeId, (Lineage, Instant)>,
     /// Time before which this leader does not propose a lineage again.
     proposes_at: Instant,
 }

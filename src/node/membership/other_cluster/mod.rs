@@ -33,11 +33,11 @@
 //! the other cluster remembers a member of this one from before.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, Token};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::cluster_state::session::ClusterTime;
@@ -62,9 +62,9 @@ const NODES_MAX: usize = 64;
 /// Nodes of other clusters that this node has met.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct OtherClusters {
-    met: BTreeMap<NodeId, ForeignNode>,
+    met: SortedMap<NodeId, ForeignNode>,
     /// Leaders that this node has heard within the last election timeout, and does not know.
-    unknown_leaders: BTreeMap<NodeId, Trial>,
+    unknown_leaders: SortedMap<NodeId, Trial>,
     /// Node of an older cluster with other founders, as this node's leader has reported it, and the time until which that counts.
     reported: Option<(NodeId, Instant)>,
     /// Earliest time at which this leader repeats such a report.

@@ -24,13 +24,14 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::scrub::Scrub;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -79,7 +80,7 @@ pub(in crate::node) struct Repair {
     #[serde(skip)]
     task: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
-    reads: BTreeMap<NodeId, (u64, RepairRequest)>,
+    reads: SortedMap<NodeId, (u64, RepairRequest)>,
     last_read: u64,
 }
 

@@ -5,7 +5,7 @@
 
 mod seen;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use self::seen::Seen;
 use crate::application::access::{Change, Policy, Sender};
 use crate::base::id::LogIndex;
+use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::session::{ControlEntry, Stamp};
 use crate::node::Caller;
 use crate::raft::Entry;
@@ -24,7 +25,7 @@ pub(in crate::node) struct LoggedPolicy {
     /// A number that grows whenever the applied policy changes.
     pub(in crate::node) revision: u64,
     /// Changes that are not applied yet.
-    pub(in crate::node) pending: BTreeMap<LogIndex, Change>,
+    pub(in crate::node) pending: SortedMap<LogIndex, Change>,
     /// Ends of sessions that this node has appended, and that are not applied yet.
     pub(in crate::node) terminations: BTreeSet<LogIndex>,
     /// An index after which the log activates no version of the state machine.

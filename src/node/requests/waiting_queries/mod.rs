@@ -11,7 +11,7 @@
 //! query is authorized again, and does not wait a second time. The node repeats released queries only as fast as it answers them.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,7 @@ use crate::base::id::{LogIndex, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::payload;
 use crate::base::shared_map::SharedMap;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -42,7 +43,7 @@ pub(in crate::node) struct WaitingQueries {
     waiting: SharedMap<u64, Waiting>,
     by_prefix: SharedMap<(Prefix, u64), ()>,
     /// Number of waiting queries for each length of a prefix.
-    lengths: BTreeMap<usize, usize>,
+    lengths: SortedMap<usize, usize>,
     /// In the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.

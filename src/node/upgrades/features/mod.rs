@@ -36,11 +36,11 @@
 //! A leader with [`Limits::lease_reads`](crate::node::Limits::lease_reads) raises the level to 3, which leases require.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{LogIndex, NodeId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Ordered, Proposal};
 use crate::node::context::Context;
@@ -79,7 +79,7 @@ pub(in crate::node) struct Registrations {
     /// Time at which the leader of a new cluster tries it the next time.
     raises_at: Instant,
     /// Index of the last registration of each node that this leader has appended.
-    appended: BTreeMap<NodeId, LogIndex>,
+    appended: SortedMap<NodeId, LogIndex>,
 }
 
 impl Registrations {

@@ -18,7 +18,6 @@
 //! Releases before 0.1.2 drop an introduction.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,6 +26,7 @@ use super::features::is_raising_first_level;
 use crate::application::rules::Next;
 use crate::application::state_machine::{OtherRules, Rules, RulesInForce, StateMachine};
 use crate::base::id::{BootId, NodeId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{ControlEntry, SESSIONS_END, command_in};
@@ -59,9 +59,9 @@ pub(in crate::node) struct BinaryVersions {
     pub(in crate::node) own: Rules,
     /// Hash of the initial state, if this node started as a founder with peers.
     initial: Option<u64>,
-    known: BTreeMap<NodeId, PeerBinary>,
+    known: SortedMap<NodeId, PeerBinary>,
     /// Number of messages that were ignored from each founder that has not introduced itself.
-    unintroduced: BTreeMap<NodeId, u32>,
+    unintroduced: SortedMap<NodeId, u32>,
     /// Time before which this leader does not look for the next version again.
     looks_at: Instant,
     /// The version that this leader last appended to the log. It may not be active yet.

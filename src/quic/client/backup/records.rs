@@ -4,7 +4,7 @@
 //! furthest behind in time is read next, and each node passes through its segments once.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -14,6 +14,7 @@ use super::log_copy::{LogCopy, Replicas};
 use super::{OnlineBackupError, Output};
 use crate::base::id::{LogIndex, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::Metadata;
@@ -43,7 +44,7 @@ struct RecordCopier<'a> {
     metadata: Metadata,
     read_bytes: u32,
     /// Copies that can continue, by the time of their last batch and their number of reads.
-    ready: BTreeMap<(WallSeconds, u64, PartitionId), LogCopy>,
+    ready: SortedMap<(WallSeconds, u64, PartitionId), LogCopy>,
     running: JoinSet<(LogCopy, Result<Vec<What>, CopyError>)>,
     /// Copies that wait for newer metadata.
     stalled: Vec<LogCopy>,

@@ -6,10 +6,11 @@ use metrics::Gauge;
 
 use crate::base::id::Offset;
 use crate::base::primitives::saturating_u32;
+use crate::base::sorted_map::SortedMap;
 
 /// The next offset to deliver and the high watermark of each partition.
 pub(super) struct Lags {
-    of: BTreeMap<u32, (Offset, Offset)>,
+    of: SortedMap<u32, (Offset, Offset)>,
     /// The sum for all members of the group in this process.
     shown: Gauge,
 }
@@ -22,7 +23,7 @@ impl Lags {
     pub(super) fn new(group: &str, topic: &str) -> Lags {
         let shown = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
         shown.increment(0);
-        Lags { of: BTreeMap::new(), shown }
+        Lags { of: SortedMap::new(), shown }
     }
 
     /// Notes a read that began at `first`. All earlier records are delivered.

@@ -1,7 +1,6 @@
 //! The task of a group member: opens a lease, drives its [`Group`], and rejoins when the lease is lost.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
@@ -11,6 +10,7 @@ use tokio::time::{sleep, sleep_until};
 use super::reader::PartitionReader;
 use super::{GroupEvent, GroupFailure, Shared, State};
 use crate::base::machine::Machine as _;
+use crate::base::sorted_map::SortedMap;
 use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
 use crate::quic::client::Client;
 use crate::quic::client::budget::MemoryShare;
@@ -66,7 +66,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     shared.state().lags.clear();
     let (partitions, topic) = (&shared.positions.partitions, &shared.positions.topic);
     let memory = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
-    let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: BTreeMap::new() };
+    let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: SortedMap::new() };
     let ended = session.drive().await;
     for number in session.readers.keys() {
         shared.news.send(GroupEvent::Lost(*number));
@@ -84,7 +84,7 @@ struct Session<'a> {
     /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
     /// Task of each reader, and the signal that lets it continue.
-    readers: BTreeMap<u32, (AbortHandle, Arc<Notify>)>,
+    readers: SortedMap<u32, (AbortHandle, Arc<Notify>)>,
 }
 
 impl Session<'_> {

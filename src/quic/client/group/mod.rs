@@ -23,6 +23,7 @@ use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::base::id::Offset;
 use crate::base::machine::Machine as _;
 use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::client::{
     ClientError, Discontinuity, Group, GroupInput, GroupRecords, GroupSettings, PartitionError,
@@ -197,7 +198,7 @@ struct State {
     /// Whether processed records were lost with a session, and the application has not got any since.
     has_uncommitted: bool,
     /// Position after the last records that the application has got from each partition, in any session.
-    delivered: BTreeMap<u32, RecordPosition>,
+    delivered: SortedMap<u32, RecordPosition>,
     lags: Lags,
 }
 

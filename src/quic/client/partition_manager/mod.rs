@@ -16,7 +16,6 @@
 mod follower;
 
 use core::fmt;
-use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
 use tokio::sync::broadcast;
@@ -30,6 +29,7 @@ use super::exchanges::Exchanges;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::{saturating_u32, unpoisoned};
+use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, PartitionError};
 use crate::partition::controller::{Explanation, schedule};
 use crate::partition::hash::partition_of;
@@ -226,7 +226,7 @@ pub struct PartitionManager {
     refreshed: tokio::sync::Mutex<Option<Instant>>,
     exchanges: Exchanges,
     budget: Budget,
-    decoders: RwLock<BTreeMap<u8, Arc<Decoder>>>,
+    decoders: RwLock<SortedMap<u8, Arc<Decoder>>>,
 }
 
 impl Drop for PartitionManager {

@@ -23,7 +23,6 @@ mod settings;
 mod writer;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -42,6 +41,7 @@ use super::partition_manager::NO_METADATA;
 use super::rounds::Rounds;
 use crate::base::primitives::{lock, to_usize};
 use crate::base::rng::{Seed, Stream};
+use crate::base::sorted_map::SortedMap;
 use crate::client::ClientError;
 use crate::partition::metadata::Partition;
 use crate::partition::records::{OpaqueBatch, Record};
@@ -107,7 +107,7 @@ pub struct Producer {
 
 struct Queues {
     /// The queue of each partition, and whether its writer finds that the partition takes no records.
-    of: BTreeMap<u32, (mpsc::Sender<Queued>, Arc<AtomicBool>)>,
+    of: SortedMap<u32, (mpsc::Sender<Queued>, Arc<AtomicBool>)>,
     /// Random stream from which producer IDs are drawn.
     names: Stream,
     /// Partition of the last record without a key.
@@ -123,7 +123,7 @@ impl Producer {
         settings: ProducerSettings,
     ) -> Producer {
         let names = partitions.client().stream("producer");
-        let queues = Mutex::new(Queues { of: BTreeMap::new(), names, turn: 0 });
+        let queues = Mutex::new(Queues { of: SortedMap::new(), names, turn: 0 });
         let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
         let settings = ProducerSettings { timeout, patience, ..settings };
         Producer {

@@ -6,7 +6,7 @@
 
 mod model;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::access::{ACCESS_CHANGES, Access, Change, Principal, Resource, Sender};
 use rivven_cluster::id::{LogIndex, NodeId, RequestId};
@@ -16,6 +16,7 @@ use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{Proposal, Ticket, caller_in, command_in};
+use rivven_cluster::sorted_map::SortedMap;
 
 use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
@@ -26,18 +27,18 @@ use crate::cluster::workload::names::{PROGRAMS, TOPIC, grants_of_programs};
 #[derive(Clone, Default)]
 pub struct Permissions {
     /// The policy after each committed change, with the number of requested changes that are settled by then.
-    history: BTreeMap<LogIndex, (Model, usize)>,
+    history: SortedMap<LogIndex, (Model, usize)>,
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
     requested: Vec<Change>,
     /// Last committed index.
     known: LogIndex,
     /// Callers of the committed entries that have opened sessions.
-    owners: BTreeMap<LogIndex, Principal>,
+    owners: SortedMap<LogIndex, Principal>,
     /// Callers of the other committed entries of tenants.
-    callers: BTreeMap<LogIndex, Principal>,
+    callers: SortedMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
-    claims: BTreeMap<LogIndex, Vec<PendingRequest>>,
-    nodes: BTreeMap<u64, Process>,
+    claims: SortedMap<LogIndex, Vec<PendingRequest>>,
+    nodes: SortedMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     is_blind: bool,
 }
@@ -48,9 +49,9 @@ struct Process {
     commit: LogIndex,
     applied: LogIndex,
     removed: BTreeSet<NodeId>,
-    asked: BTreeMap<RequestId, PendingRequest>,
+    asked: SortedMap<RequestId, PendingRequest>,
     /// Why the node had to refuse each unanswered question, by caller, mailbox and tag. A later exchange may bring its answer.
-    forbidden: BTreeMap<(Principal, u64, u64), String>,
+    forbidden: SortedMap<(Principal, u64, u64), String>,
 }
 
 #[derive(Clone, Debug)]
@@ -249,8 +250,7 @@ impl Permissions {
     }
 
     fn judge_claims(&mut self) -> Verdict {
-        while let Some(first) = self.claims.first_entry().filter(|first| *first.key() <= self.known) {
-            let (index, all) = first.remove_entry();
+        while let Some((index, all)) = self.claims.pop_first_if(|index, _| *index <= self.known) {
             let model = self.model_at(index).0;
             for PendingRequest { sender, needs, session, is_proposal, .. } in all {
                 let owner = session.and_then(|session| self.owners.get(&session));

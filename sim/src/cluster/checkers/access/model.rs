@@ -2,10 +2,11 @@
 //!
 //! It shares no logic with the library: a request needs the permission for each of a few known keys that it touches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::access::{Access, Change, Grant, Principal, Resource, Revocation, Sender};
 use rivven_cluster::kv::{Command, Operation, Query, Range, Transaction};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use crate::cluster::workload::names::KEYS;
@@ -16,7 +17,7 @@ pub(super) type RequiredPermission = (Access, Resource, &'static str);
 /// The restrictions and revocations at one position of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    grants: BTreeMap<Principal, Vec<Grant>>,
+    grants: SortedMap<Principal, Vec<Grant>>,
     revoked: BTreeSet<Revocation>,
 }
 

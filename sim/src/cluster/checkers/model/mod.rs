@@ -17,13 +17,13 @@ mod tokens;
 mod topics;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::raft::{BIRTH, Entry, Membership};
 use rivven_cluster::session::{Ordered, time_in};
+use rivven_cluster::sorted_map::SortedMap;
 
 use self::accounts::Accounts;
 pub(crate) use self::claim::{Claim, When};
@@ -45,7 +45,7 @@ pub(super) struct Model {
     read: LogIndex,
     time: Duration,
     tokens: Option<Arc<Tokens>>,
-    states: BTreeMap<LogIndex, State>,
+    states: SortedMap<LogIndex, State>,
     /// Each claim, with the last index of the longest log when its call returned.
     claims: Vec<(Claim, LogIndex)>,
 }
@@ -69,7 +69,7 @@ impl Model {
             read: base,
             time: Duration::ZERO,
             tokens,
-            states: BTreeMap::new(),
+            states: SortedMap::new(),
             claims: Vec::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! (Ours) The state of a cluster at one index of its log. Consecutive states share the parts that are equal.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::raft::{Entry, Membership};
 use rivven_cluster::session::Ordered;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::accounts::Accounts;
 use super::tokens::Tokens;
@@ -35,9 +35,9 @@ pub(crate) struct State {
     pub(crate) tokens: Option<Arc<Tokens>>,
     pub(crate) accounts: Option<Arc<Accounts>>,
     /// Lifetime of each open session.
-    pub(crate) sessions: Option<Arc<BTreeMap<LogIndex, Duration>>>,
+    pub(crate) sessions: Option<Arc<SortedMap<LogIndex, Duration>>>,
     /// The keys, which include locks and consumer groups.
-    keys: Option<Arc<BTreeMap<Bytes, kv::Entry>>>,
+    keys: Option<Arc<SortedMap<Bytes, kv::Entry>>>,
 }
 
 impl State {
@@ -97,10 +97,10 @@ impl State {
 
 /// Returns a map with these entries, which is the previous one if they have not changed.
 fn share<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
-    previous: Option<Arc<BTreeMap<K, V>>>,
+    previous: Option<Arc<SortedMap<K, V>>>,
     entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
-) -> Arc<BTreeMap<K, V>> {
-    let is_same = |map: &Arc<BTreeMap<K, V>>| {
+) -> Arc<SortedMap<K, V>> {
+    let is_same = |map: &Arc<SortedMap<K, V>>| {
         map.len() == entries.clone().count() && map.iter().zip(entries.clone()).all(|(old, new)| old == new)
     };
     previous

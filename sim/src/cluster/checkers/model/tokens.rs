@@ -1,10 +1,11 @@
 //! (Ours) The join tokens: each admits as many nodes as it has uses, until it expires or is revoked.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::session::ClusterTime;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::Deserialize;
 
@@ -24,7 +25,7 @@ pub(super) enum Change {
 
 #[derive(Clone, Default)]
 pub(crate) struct Tokens {
-    pub(crate) by_id: BTreeMap<String, Token>,
+    pub(crate) by_id: SortedMap<String, Token>,
     /// Keys of the admitted nodes, and the highest of their IDs. A retry uses no token.
     admitted: BTreeSet<PublicKey>,
     last: Option<NodeId>,

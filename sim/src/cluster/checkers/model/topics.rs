@@ -1,16 +1,17 @@
 //! (Ours) The topics, as the manual defines their commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, TopicId};
 use rivven_cluster::partition::metadata::{self, Command, Metadata, NodeState, Outcome, Refusal, TopicSpec};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::session::Ordered;
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::checkers::{Rule, Verdict, broken};
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Topics(BTreeMap<TopicId, Topic>);
+pub(crate) struct Topics(SortedMap<TopicId, Topic>);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Topic {

@@ -1,10 +1,9 @@
 //! KIP-966, "unclean recovery": the records that may be missing after an unclean election or a recovery.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
+use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Committed, Records, Starts, places};
 
@@ -77,7 +76,7 @@ impl Records {
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
         self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.founded.retain(|(id, _, _), _| logs.get(*id).is_some());
-        self.logs = BTreeMap::from([(node, logs.clone().without_tombstones())]);
+        self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
         self.undo_unclean_elections(logs);
         self.baselines.clear();
         for starts in self.starts.values_mut() {

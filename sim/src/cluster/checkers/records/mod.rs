@@ -10,7 +10,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
@@ -22,6 +22,7 @@ use rivven_cluster::partition::replica::io::{Batch, Stamp};
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
 pub use self::restored::Restored;
@@ -60,36 +61,36 @@ pub struct Records {
     /// Time in which a producer may repeat a batch.
     pub(super) retries_within: Duration,
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
-    logs: BTreeMap<u64, Logs<()>>,
+    logs: SortedMap<u64, Logs<()>>,
     /// Records that were written at each offset in each leader epoch.
-    written: BTreeMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
+    written: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time of each write since the run began, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
-    founded: BTreeMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
+    founded: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
-    sent: BTreeMap<(PartitionId, ProducerId, u64), Duration>,
+    sent: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
     /// Latest time that the wall clock has shown to the process of each node.
-    readings: BTreeMap<u64, WallSeconds>,
-    committed: BTreeMap<PartitionId, Committed>,
+    readings: SortedMap<u64, WallSeconds>,
+    committed: SortedMap<PartitionId, Committed>,
     /// Highest offset up to which each node has ever written each partition.
-    reached: BTreeMap<(PartitionId, u64), Offset>,
+    reached: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
-    judged: BTreeMap<(u64, PartitionId), Offset>,
+    judged: SortedMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
-    dropped: BTreeMap<(u64, PartitionId), Vec<Entry<()>>>,
+    dropped: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
     /// Retention of the topics.
     retained: Retained,
     /// Leader epoch in which each node was the leader at its last check.
-    leads: BTreeMap<(u64, PartitionId), LeaderEpoch>,
+    leads: SortedMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. One that has not changed since needs no other.
-    checked: BTreeMap<(u64, PartitionId), ReplicaState>,
+    checked: SortedMap<(u64, PartitionId), ReplicaState>,
     /// Partitions of which the metadata has reported a possible loss.
     unclean: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
-    baselines: BTreeMap<PartitionId, LeaderEpoch>,
+    baselines: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
     superseded: Vec<(PartitionId, Committed, Offset)>,
     /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
@@ -102,7 +103,7 @@ pub struct Records {
     /// Replicas that have ever lost their disks.
     ever_lost: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
-    minimum: BTreeMap<PartitionId, usize>,
+    minimum: SortedMap<PartitionId, usize>,
     /// Answers to producers and consumers, from nodes that were not checked since.
     told: Vec<(u64, ClientResponse)>,
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
@@ -110,15 +111,15 @@ pub struct Records {
     /// Values that producers have reported as not written.
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
-    trimmed: BTreeMap<PartitionId, Offset>,
+    trimmed: SortedMap<PartitionId, Offset>,
     /// The range in which the start of each replica that may be elected must lie.
-    starts: BTreeMap<PartitionId, Starts>,
+    starts: SortedMap<PartitionId, Starts>,
     /// Producer IDs whose batches fence earlier ones.
     fencing: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
-    deletable: BTreeMap<PartitionId, Offset>,
+    deletable: SortedMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
-    placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
+    placed: SortedMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
     owed: restored::CommittedAtStart,
 }
@@ -222,14 +223,14 @@ pub enum ClientResponse {
 struct Committed {
     end: Offset,
     /// Batches by their first offset, with the leader epoch in which each was committed.
-    batches: BTreeMap<Offset, (BatchMeta, LeaderEpoch)>,
+    batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
-    times: BTreeMap<Offset, WallSeconds>,
-    stamps: BTreeMap<(ProducerId, u64), Offset>,
+    times: SortedMap<Offset, WallSeconds>,
+    stamps: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
-    values: BTreeMap<Bytes, Offset>,
+    values: SortedMap<Bytes, Offset>,
     /// Number of the last record of each producer, whatever outcome that producer has seen.
-    numbers: BTreeMap<u64, u64>,
+    numbers: SortedMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -756,7 +757,7 @@ fn who_commits(
     record.leader.filter(is_there).filter(|_| are_enough)
 }
 
-fn places(log: &Log<()>) -> BTreeMap<Offset, BatchMeta> {
+fn places(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
     let place = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
     log.batches().map(|batch| (batch.first, place(batch))).collect()
 }

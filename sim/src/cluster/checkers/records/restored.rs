@@ -1,11 +1,12 @@
 //! (Ours) What a backup owes, and what a node that was restored from it has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
 use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// A node that was restored from a backup and has started.
 pub struct Restored {
@@ -25,5 +26,5 @@ pub struct Restored {
 #[derive(Clone, Default)]
 pub(super) struct CommittedAtStart {
     pub(super) index: LogIndex,
-    pub(super) ends: BTreeMap<PartitionId, Offset>,
+    pub(super) ends: SortedMap<PartitionId, Offset>,
 }

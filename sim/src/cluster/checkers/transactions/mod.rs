@@ -6,8 +6,6 @@
 
 mod model;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
@@ -16,6 +14,7 @@ use rivven_cluster::kv::{
     Answer, Command, Entry, Operation, Outcome, Page, Range, Refusal, TRANSACTIONS, Transacted, Transaction,
     decode_answer,
 };
+use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::model::Applied;
 use self::model::{Model, Replay};
@@ -27,11 +26,11 @@ use crate::cluster::workload::formats::is_account;
 pub struct Transactions {
     model: Model,
     /// Indexes of the transactions on accounts, by the unique value that each one writes.
-    executions: BTreeMap<Bytes, Vec<LogIndex>>,
+    executions: SortedMap<Bytes, Vec<LogIndex>>,
     /// Answer to each transaction.
-    answers: BTreeMap<LogIndex, Result<Transacted, Refusal>>,
+    answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
-    machine_answers: BTreeMap<LogIndex, Bytes>,
+    machine_answers: SortedMap<LogIndex, Bytes>,
     transacted: Vec<(Transacted, Times)>,
     scanned: Vec<(Range, Page, Times)>,
     /// Reads without an index, each with the lowest and the highest index at which it can have run.

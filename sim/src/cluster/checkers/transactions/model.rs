@@ -1,7 +1,5 @@
 //! (Ours) A model of the key-value store, without paging, structural sharing or indexes, that keeps all of its changes.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
@@ -11,9 +9,10 @@ use rivven_cluster::kv::{
     SYSTEM_PREFIX, TRANSACTIONS, Test, Transacted, Transaction,
 };
 use rivven_cluster::primitives::to_u64;
+use rivven_cluster::sorted_map::SortedMap;
 
 /// Keys, each with its entry and its version.
-pub(super) type Keys = BTreeMap<Bytes, (Entry, u64)>;
+pub(super) type Keys = SortedMap<Bytes, (Entry, u64)>;
 
 /// A log entry with a command.
 #[derive(Clone, Copy)]

@@ -1,7 +1,5 @@
 //! The accountant: uses every read and write of the key-value store on a few accounts.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, ClientSession};
@@ -10,6 +8,7 @@ use rivven_cluster::kv::{
     Answer, Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
 };
 use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::timeout;
 
 use super::keys::Keys;
@@ -26,7 +25,7 @@ struct Accountant<'a> {
     actor: &'a Actor,
     keys: Keys,
     /// The accounts as the program last saw them, and the index of that state.
-    known: BTreeMap<Bytes, Entry>,
+    known: SortedMap<Bytes, Entry>,
     known_at: LogIndex,
     /// Whether the cluster leaves the recipes alone when a range around them is deleted.
     spares_recipes: bool,
@@ -40,7 +39,7 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
     let mut accountant = Accountant {
         actor,
         keys,
-        known: BTreeMap::new(),
+        known: SortedMap::new(),
         known_at: LogIndex::default(),
         spares_recipes: false,
         has_transacted: false,

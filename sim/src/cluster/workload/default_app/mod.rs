@@ -6,13 +6,12 @@ mod binary;
 mod on_disk;
 mod retention;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rivven_cluster::Typed;
 use rivven_cluster::kv::{Answer, Command, KeyValue, WithMap, own_query};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{DatabaseResult, Stored};
 use rivven_cluster::wire::codec;
 
@@ -63,7 +62,7 @@ impl DefaultApp {
 impl Application for DefaultApp {
     type Machine = Binary;
     /// The value that the client last saw, by key.
-    type Memory = BTreeMap<Bytes, Bytes>;
+    type Memory = SortedMap<Bytes, Bytes>;
 
     fn machine(&self) -> Binary {
         self.machine_of(1)

@@ -1,7 +1,7 @@
 //! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition judge their results.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -9,6 +9,7 @@ use rivven_cluster::client::{ConsumeFailure, Discontinuity, RecordPosition, Star
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::metadata::Delta;
 use rivven_cluster::partition::replicas::exchange::FENCING;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 use rivven_cluster::{Consumer, PartitionManager};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use crate::cluster::workload::stage::{Actor, WorkloadEvent};
 
 /// The consumers of one caller, by their topic and partition.
 #[derive(Default)]
-pub(super) struct Consumers(BTreeMap<(String, u32), CheckedConsumer>);
+pub(super) struct Consumers(SortedMap<(String, u32), CheckedConsumer>);
 
 /// A consumer, with the offset of the record that it must return next.
 struct CheckedConsumer {

@@ -1,9 +1,9 @@
 //! The faults of the plan that are active on the simulated hosts, and their effects.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::primitives::lock;
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::kit::faults::{Effects, Fault, FaultKind, Window};
 
@@ -11,11 +11,11 @@ use crate::kit::faults::{Effects, Fault, FaultKind, Window};
 #[derive(Default)]
 pub(crate) struct NodeFaults {
     /// Latest fault of each kind at each node, active or ended.
-    last: BTreeMap<(u64, FaultKind), Window>,
+    last: SortedMap<(u64, FaultKind), Window>,
     /// The active faults among them.
-    active: BTreeMap<(u64, FaultKind), Window>,
+    active: SortedMap<(u64, FaultKind), Window>,
     /// IDs of the operations on the whole cluster that have begun.
-    operations: BTreeMap<FaultKind, u64>,
+    operations: SortedMap<FaultKind, u64>,
     /// Effects of all faults. The network shares them, and counts the effects of its own faults.
     pub(crate) effects: Arc<Mutex<Effects>>,
 }

@@ -1,6 +1,5 @@
 //! The network of the simulated hosts: their datagrams, and the resolver of their names.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -10,6 +9,7 @@ use rivven_cluster::id::PeerName;
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{BoxFuture, Environment, Resolver};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::sleep;
 
 use super::clock::{SimWall, sim_nanos};
@@ -30,7 +30,7 @@ pub(crate) struct NetworkState {
     /// Host names that are valid at this time.
     pub(crate) names: Arc<Mutex<Names>>,
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
-    outdated: Arc<Mutex<BTreeMap<u64, u64>>>,
+    outdated: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
     lookup: fn(u64) -> IpAddr,
 }

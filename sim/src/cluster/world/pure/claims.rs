@@ -1,12 +1,11 @@
 //! Tracks the requests that a process has not answered yet.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::id::{LeaderEpoch, PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::partition::replica::io::{Acks, Stamp};
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
+use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::checkers::ClientResponse;
 use crate::cluster::observe::questions::{answers, questions};
@@ -24,9 +23,9 @@ enum Claim {
 #[derive(Clone, Default)]
 pub(super) struct Claims {
     /// The session of each request. One that travels alone has its ID instead.
-    sessions: BTreeMap<RequestId, u64>,
+    sessions: SortedMap<RequestId, u64>,
     /// Claims by session and tag.
-    open: BTreeMap<(u64, u64), (PartitionId, Claim)>,
+    open: SortedMap<(u64, u64), (PartitionId, Claim)>,
 }
 
 impl Claims {

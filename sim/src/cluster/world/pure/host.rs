@@ -1,8 +1,7 @@
 //! The hardware of a node in the pure world: its disk and clocks, which outlive its processes.
 
-use std::collections::BTreeMap;
-
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 
 use super::event::Event;
@@ -63,7 +62,7 @@ pub(super) struct Host<M> {
     /// Index of the fault that makes the clock drift.
     pub(super) drifting: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
-    pub(super) images: BTreeMap<usize, Image>,
+    pub(super) images: SortedMap<usize, Image>,
     /// The segment in which the log was last compacted, and the most that it has used between two compactions.
     pub(super) compacted_in: u64,
     pub(super) segments_per_snapshot: u64,
@@ -97,7 +96,7 @@ impl<M: StateMachine> Host<M> {
             has_failed: false,
             slow: None,
             drifting: None,
-            images: BTreeMap::new(),
+            images: SortedMap::new(),
             compacted_in: 0,
             segments_per_snapshot: 0,
             old_database: DatabaseImage::default(),

@@ -3,7 +3,7 @@
 //! As in QUIC, a few milliseconds of data are on their way in the order of sending. The rest waits in one queue for each lane,
 //! and a lane with a higher priority interrupts a long message of a lower one. Records and snapshots take turns.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
@@ -12,6 +12,7 @@ use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::event::Attempt;
@@ -145,13 +146,13 @@ pub(super) struct Link {
     /// Time at which the last byte that is on its way leaves.
     busy_until: u64,
     /// The parcels that wait, each with the time that its remaining bytes take.
-    lanes: BTreeMap<Lane, VecDeque<(u64, LinkMessage)>>,
+    lanes: SortedMap<Lane, VecDeque<(u64, LinkMessage)>>,
     /// Whether [`Link::take`] will be called.
     is_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
     /// Number of copies of each piece that waits.
-    copies: BTreeMap<PayloadId, u64>,
+    copies: SortedMap<PayloadId, u64>,
     /// Bytes of these pieces, with all copies and with one.
     waiting: u64,
     distinct: u64,

@@ -60,12 +60,13 @@ mod work;
 mod worker;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::flight::{Ring, Tape};
 use rivven_cluster::knobs::Knobs;
 use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 
 use self::aim::Aim;
 use self::client_state::Client;
@@ -132,7 +133,7 @@ pub struct World<A: Application> {
     /// Clients with the hosts to which they are connected.
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
-    links: BTreeMap<(u64, u64), Link>,
+    links: SortedMap<(u64, u64), Link>,
     /// Place in the plan of the ailment that is in effect.
     ailment: Option<usize>,
     /// The aimed faults that wait for their steps.
@@ -152,7 +153,7 @@ pub struct World<A: Application> {
     /// The host of which the spare one is a clone.
     cloned: Option<u64>,
     /// Backups, by the index of the restore in the plan of faults.
-    backups: BTreeMap<usize, Copy>,
+    backups: SortedMap<usize, Copy>,
     events: u64,
     elections: u64,
     restarts: u64,
@@ -190,7 +191,7 @@ impl<A: Application> World<A> {
             programs: None,
             stage: WorldHandle::new(shape, &scenario.faults),
             connected: BTreeSet::new(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             ailment: None,
             aims: Vec::new(),
             elected_at: 0,
@@ -211,7 +212,7 @@ impl<A: Application> World<A> {
             asked: BTreeSet::new(),
             names: Names::default(),
             cloned: None,
-            backups: BTreeMap::new(),
+            backups: SortedMap::new(),
             events: 0,
             elections: 0,
             restarts: 0,

@@ -1,6 +1,6 @@
 //! One process of a node: the state machines, its connections, and the requests that it has not answered yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::access::Sender;
@@ -12,6 +12,7 @@ use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Pe
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Frozen, StateMachine};
 use rivven_cluster::swim::CallId;
 use rivven_cluster::time::Instant;
@@ -43,7 +44,7 @@ pub(super) struct Process<M> {
     /// Recording of the latest inputs and outputs, if it was requested.
     ring: Option<Ring>,
     /// Clients that wait for an answer, by request.
-    pub(super) requests: BTreeMap<RequestId, Attempt>,
+    pub(super) requests: SortedMap<RequestId, Attempt>,
     pub(super) claims: Claims,
     /// The last sender that was announced to the node.
     pub(super) announced: Option<Sender>,
@@ -56,12 +57,12 @@ pub(super) struct Process<M> {
     pub(super) tidies_at: Option<u64>,
     last_request: RequestId,
     /// Gossip questions without an answer: the node that asked, its process, and the number of the call there.
-    pub(super) asked: BTreeMap<CallId, (u64, u64, CallId)>,
+    pub(super) asked: SortedMap<CallId, (u64, u64, CallId)>,
     last_call: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dials: BTreeSet<Address>,
     /// Addresses that the process is connected to, with the ID of the node there.
-    pub(super) links: BTreeMap<Address, u64>,
+    pub(super) links: SortedMap<Address, u64>,
     /// Time of the next timer, in the world's time.
     pub(super) timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
@@ -110,7 +111,7 @@ impl<M: StateMachine> Process<M> {
             number,
             program,
             ring: None,
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             claims: Claims::default(),
             announced: None,
             is_offloaded: false,
@@ -118,10 +119,10 @@ impl<M: StateMachine> Process<M> {
             leaves_by: None,
             tidies_at: None,
             last_request: RequestId::default(),
-            asked: BTreeMap::new(),
+            asked: SortedMap::new(),
             last_call: 0,
             dials: BTreeSet::new(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             timer_at: None,
             is_writing: false,
         }

@@ -1,7 +1,6 @@
 //! The paused runtime on which the programs run, and the transport of their clients.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -15,6 +14,7 @@ use rivven_cluster::quic::{
 };
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Ticket;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -34,10 +34,10 @@ pub(super) struct Running {
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
     /// Programs that wait for a reply, by the number of the request.
-    pub(super) waiting: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    pub(super) waiting: SortedMap<u64, oneshot::Sender<Outcome>>,
     pub(super) arrived: Vec<(u64, Outcome)>,
     /// Tickets of those requests that are commands in a session.
-    pub(super) tickets: BTreeMap<u64, Ticket>,
+    pub(super) tickets: SortedMap<u64, Ticket>,
     /// Time of the next turn, in milliseconds.
     pub(super) due: u64,
 }

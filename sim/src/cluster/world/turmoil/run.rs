@@ -2,11 +2,11 @@
 
 use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
 use rivven_cluster::primitives::{lock, saturating_u64, to_usize};
+use rivven_cluster::sorted_map::SortedMap;
 use turmoil::Sim;
 
 use super::super::{Options, Report};
@@ -85,10 +85,10 @@ pub(super) struct Run<A> {
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,
     /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
-    pending_crash: BTreeMap<u64, (usize, u64)>,
+    pending_crash: SortedMap<u64, (usize, u64)>,
     /// Nodes that restart soon, with the time of the restart.
-    pub(super) returning: BTreeMap<u64, u64>,
-    images: BTreeMap<usize, Image>,
+    pub(super) returning: SortedMap<u64, u64>,
+    images: SortedMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come, each with its time and its host.
@@ -141,9 +141,9 @@ where
             shared,
             hosts,
             switches: switches(&scenario.faults),
-            pending_crash: BTreeMap::new(),
-            returning: BTreeMap::new(),
-            images: BTreeMap::new(),
+            pending_crash: SortedMap::new(),
+            returning: SortedMap::new(),
+            images: SortedMap::new(),
             operation: Operation::default(),
             phases: Phases::default(),
             stopping: None,

@@ -1,11 +1,11 @@
 //! The state that outlives the processes of the hosts.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::quic::Credentials;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::sync::Notify;
 
 use super::renewal::Renewals;
@@ -31,7 +31,7 @@ pub(super) struct Shared<A> {
     pub(super) history: Arc<Mutex<History>>,
     pub(super) recordings: Option<Recordings>,
     /// Last applied index of each node's state machine and its state there, recorded once the workload is over.
-    pub(super) states: Arc<Mutex<BTreeMap<u64, (LogIndex, Bytes)>>>,
+    pub(super) states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,
 }
 
 /// A host with what is installed on it. It outlives the processes of the node.
@@ -47,7 +47,7 @@ pub(super) struct Installation {
 }
 
 /// Credentials that nodes have received in a token exchange.
-pub(super) type Enrolled = Arc<Mutex<BTreeMap<NodeId, Credentials>>>;
+pub(super) type Enrolled = Arc<Mutex<SortedMap<NodeId, Credentials>>>;
 
 /// Returns the host name of a node.
 pub(super) fn host_name(node: u64) -> String {

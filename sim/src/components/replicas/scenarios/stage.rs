@@ -1,13 +1,13 @@
 //! The stage of the scenarios: the simulated replicas, with scripted events instead of random ones.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use rivven_cluster::id::{NodeEpoch, NodeId, PartitionId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partition};
 use rivven_cluster::partition::replica::io::{Acks, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Stats};
 use rivven_cluster::primitives::to_usize;
+use rivven_cluster::sorted_map::SortedMap;
 
 pub(super) use super::super::world::Packet;
 use super::super::world::{SETTINGS, World};
@@ -41,7 +41,7 @@ pub struct Stage {
     deaf: Vec<u64>,
     /// Pairs of nodes that cannot reach each other.
     cut: Vec<(u64, u64)>,
-    fates: BTreeMap<u64, WriteOutcome>,
+    fates: SortedMap<u64, WriteOutcome>,
 }
 
 fn place(node: u64) -> usize {
@@ -51,7 +51,7 @@ fn place(node: u64) -> usize {
 impl Stage {
     pub(super) fn new(narrates: bool) -> Stage {
         let world = World::scripted(narrates);
-        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new(), fates: BTreeMap::new() };
+        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new(), fates: SortedMap::new() };
         stage.flow();
         stage
     }

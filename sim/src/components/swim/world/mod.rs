@@ -13,12 +13,13 @@ mod timers;
 use core::cell::Cell;
 use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{
     CallId, Config, Event, Input, Kind, Output, Start, State, Swim, Target, WallSeconds,
 };
@@ -60,7 +61,7 @@ struct Slot {
     /// Metadata with which the member starts.
     metadata: Vec<u8>,
     /// Addresses that its name server returns for each name.
-    names: BTreeMap<PeerName, Vec<SocketAddr>>,
+    names: SortedMap<PeerName, Vec<SocketAddr>>,
     /// Highest epoch of its earlier processes.
     minted_before: u64,
     paused_until: Option<Instant>,
@@ -68,7 +69,7 @@ struct Slot {
     /// Number of waiting events that it handles at once after a pause.
     appetite: usize,
     /// Requests of other members that it has not answered yet: the requester, and the ID of the call there.
-    asked: BTreeMap<CallId, (usize, CallId)>,
+    asked: SortedMap<CallId, (usize, CallId)>,
     next_call: u64,
 }
 
@@ -101,7 +102,7 @@ pub struct World {
     /// Paths that lose everything, each from one member to another.
     cut: BTreeSet<(usize, usize)>,
     /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
-    pub ingress_loss_ppm: BTreeMap<usize, u64>,
+    pub ingress_loss_ppm: SortedMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
     pub forges_ppm: u64,
     has_forged: bool,
@@ -111,10 +112,10 @@ pub struct World {
     /// million events.
     pub keeps: fn(&Event) -> bool,
     /// Time of the first ping to a crashed member (first index) from each other member (second index).
-    pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
+    pub pings_to_crashed: SortedMap<(usize, usize), Instant>,
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
-    before: BTreeMap<(usize, NodeId), (u64, State)>,
+    before: SortedMap<(usize, NodeId), (u64, State)>,
     /// Number of events so far.
     pub events: u64,
     /// Number of datagrams sent.
@@ -177,14 +178,14 @@ impl World {
             seed,
             sides: Vec::new(),
             cut: BTreeSet::new(),
-            ingress_loss_ppm: BTreeMap::new(),
+            ingress_loss_ppm: SortedMap::new(),
             forges_ppm: 0,
             has_forged: false,
             told: Vec::new(),
             keeps: |_| false,
-            pings_to_crashed: BTreeMap::new(),
+            pings_to_crashed: SortedMap::new(),
             is_checked: false,
-            before: BTreeMap::new(),
+            before: SortedMap::new(),
             events: 0,
             datagrams: 0,
             trace: 0,
@@ -209,12 +210,12 @@ impl World {
             boot: 0,
             clock_behind: 0,
             metadata: Vec::new(),
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
             minted_before: 0,
             paused_until: None,
             socket: VecDeque::new(),
             appetite: usize::MAX,
-            asked: BTreeMap::new(),
+            asked: SortedMap::new(),
             next_call: 0,
         });
         self.tenants.push(slot);

@@ -4,8 +4,7 @@
 //! to read. Events are numbered from the first one that is kept. Arrows from earlier events are left out. Each
 //! different text is written only once.
 
-use std::collections::BTreeMap;
-
+use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
 use super::node_view::{NodeView, Role};
@@ -130,7 +129,7 @@ struct StateColumns {
 /// All texts of the page, without duplicates.
 #[derive(Default)]
 struct Texts<'a> {
-    places: BTreeMap<&'a str, usize>,
+    places: SortedMap<&'a str, usize>,
     all: Vec<&'a str>,
 }
 
@@ -164,7 +163,7 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
 
 fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let lanes = lanes_of(picture);
-    let place_of: BTreeMap<Lane, usize> =
+    let place_of: SortedMap<Lane, usize> =
         lanes.iter().enumerate().map(|(place, lane)| (*lane, place)).collect();
     let mut texts = Texts::default();
     let events = events(picture, &place_of, &mut texts);
@@ -200,7 +199,7 @@ fn lanes_of(picture: &Picture) -> Vec<Lane> {
     lanes
 }
 
-fn events<'a>(picture: &'a Picture, lanes: &BTreeMap<Lane, usize>, texts: &mut Texts<'a>) -> EventColumns {
+fn events<'a>(picture: &'a Picture, lanes: &SortedMap<Lane, usize>, texts: &mut Texts<'a>) -> EventColumns {
     let mut columns = EventColumns::default();
     let mut before = 0;
     for Event { at, lane, kind, text } in &picture.events {
@@ -213,7 +212,7 @@ fn events<'a>(picture: &'a Picture, lanes: &BTreeMap<Lane, usize>, texts: &mut T
     columns
 }
 
-fn messages(picture: &Picture, lanes: &BTreeMap<Lane, usize>, end: u64) -> MessageColumns {
+fn messages(picture: &Picture, lanes: &SortedMap<Lane, usize>, end: u64) -> MessageColumns {
     let mut columns = MessageColumns::default();
     for Arrow { from, to, end: arrival } in &picture.arrows {
         let Some(from) = from.checked_sub(picture.first) else { continue };
@@ -271,7 +270,7 @@ impl LaneData {
 }
 
 impl FaultData<'_> {
-    fn of<'a>(band: &'a Band, lanes: &BTreeMap<Lane, usize>) -> FaultData<'a> {
+    fn of<'a>(band: &'a Band, lanes: &SortedMap<Lane, usize>) -> FaultData<'a> {
         let Band { kind, begins, ends, lanes: affected, text, .. } = band;
         let lanes = affected.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }

@@ -1,6 +1,5 @@
 //! The file of `consume --position`.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rivven_cluster::client::RecordPosition;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::primitives::to_usize;
+use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::output::Failure;
@@ -25,10 +25,10 @@ const IRREPLACEABLE: [ErrorKind; 4] = [
 pub struct PositionFile {
     topic: String,
     /// The next offset of each partition. Earlier versions know only this, and users may edit it.
-    partitions: BTreeMap<u32, u64>,
+    partitions: SortedMap<u32, u64>,
     /// The whole positions. One counts only if it has the offset above.
     #[serde(default)]
-    logs: BTreeMap<u32, RecordPosition>,
+    logs: SortedMap<u32, RecordPosition>,
     /// `None` if the position is not stored.
     #[serde(skip)]
     path: Option<PathBuf>,

@@ -1,0 +1,49 @@
+//! Changes or inserts a value with one search.
+
+use super::{Position, SortedMap};
+
+/// A key of a [`SortedMap`], which may have no value yet.
+pub struct Entry<'a, K, V> {
+    map: &'a mut SortedMap<K, V>,
+    key: K,
+    found: Result<Position, Position>,
+}
+
+impl<K: Ord, V> SortedMap<K, V> {
+    /// Returns the entry of a key.
+    pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
+        Entry { found: self.search(&key), map: self, key }
+    }
+}
+
+impl<'a, K, V> Entry<'a, K, V> {
+    /// Changes the value, if there is one.
+    pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Entry<'a, K, V> {
+        if let Ok(at) = self.found {
+            change(&mut self.map.at_mut(at).1);
+        }
+        self
+    }
+
+    /// Returns the value, which is the result of `make` if there was none.
+    pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
+        let at = match self.found {
+            Ok(at) => at,
+            Err(at) => self.map.insert_at(at, self.key, make()),
+        };
+        &mut self.map.at_mut(at).1
+    }
+
+    /// Returns the value, which is `value` if there was none.
+    pub fn or_insert(self, value: V) -> &'a mut V {
+        self.or_insert_with(|| value)
+    }
+
+    /// Returns the value, which is the default if there was none.
+    pub fn or_default(self) -> &'a mut V
+    where
+        V: Default,
+    {
+        self.or_insert_with(V::default)
+    }
+}

@@ -1,0 +1,243 @@
+//! The iterators of a [`SortedMap`], which all follow the order of its keys.
+//!
+//! They take slices apart by pattern, because `Flatten` would instantiate a dozen functions for each map.
+
+use core::borrow::Borrow;
+use core::mem;
+use core::ops::RangeBounds;
+
+use super::{Chunk, Position, SortedMap};
+
+impl<K, V> SortedMap<K, V> {
+    /// Iterates over the entries.
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        Iter { entries: self.all(), remaining: self.length }
+    }
+
+    /// Iterates over the keys.
+    pub fn keys(&self) -> Keys<'_, K, V> {
+        Keys { entries: self.all(), remaining: self.length }
+    }
+
+    /// Iterates over the values.
+    pub fn values(&self) -> Values<'_, K, V> {
+        Values { entries: self.all(), remaining: self.length }
+    }
+
+    /// Iterates over the entries, with mutable values.
+    pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
+        IterMut { front: &mut [], middle: self.earlier.as_mut_slice(), back: self.last.as_mut_slice() }
+    }
+
+    /// Iterates over mutable references to the values.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+
+    /// Consumes the map, and iterates over its values.
+    pub fn into_values(self) -> impl Iterator<Item = V> {
+        self.into_iter().map(|(_, value)| value)
+    }
+
+    /// Consumes the map, and iterates over its keys.
+    pub fn into_keys(self) -> impl Iterator<Item = K> {
+        self.into_iter().map(|(key, _)| key)
+    }
+
+    /// Iterates over the entries whose keys are in a range. One that ends before its start is empty.
+    pub fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(&self, range: R) -> Range<'_, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        let start = self.start_at(range.start_bound());
+        self.between(start, self.end_at(range.end_bound()).max(start))
+    }
+
+    fn between(&self, start: Position, end: Position) -> Range<'_, K, V> {
+        let first = self.chunk(start.chunk);
+        if start.chunk == end.chunk {
+            return Range { front: &first[start.index..end.index], middle: &[], back: &[] };
+        }
+        Range {
+            front: &first[start.index..first.len()],
+            middle: &self.earlier[start.chunk + 1..end.chunk],
+            back: &self.chunk(end.chunk)[0..end.index],
+        }
+    }
+
+    fn all(&self) -> Range<'_, K, V> {
+        Range { front: &[], middle: self.earlier.as_slice(), back: self.last.as_slice() }
+    }
+}
+
+/// The iterator of [`SortedMap::range`].
+#[must_use]
+pub struct Range<'a, K, V> {
+    front: &'a [(K, V)],
+    middle: &'a [Chunk<K, V>],
+    back: &'a [(K, V)],
+}
+
+impl<K, V> Clone for Range<'_, K, V> {
+    fn clone(&self) -> Self {
+        Range { ..*self }
+    }
+}
+
+impl<'a, K, V> Iterator for Range<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let [] = self.front {
+            if let [chunk, rest @ ..] = self.middle {
+                self.front = chunk.as_slice();
+                self.middle = rest;
+            } else {
+                self.front = self.back;
+                self.back = &[];
+            }
+        }
+        let [(key, value), rest @ ..] = self.front else { return None };
+        self.front = rest;
+        Some((key, value))
+    }
+
+    fn last(mut self) -> Option<Self::Item> {
+        self.next_back()
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        if let [] = self.back {
+            if let [rest @ .., chunk] = self.middle {
+                self.back = chunk.as_slice();
+                self.middle = rest;
+            } else {
+                self.back = self.front;
+                self.front = &[];
+            }
+        }
+        let [rest @ .., (key, value)] = self.back else { return None };
+        self.back = rest;
+        Some((key, value))
+    }
+}
+
+/// Defines an iterator over a whole map, which knows its length and yields a part of each entry.
+macro_rules! iterator {
+    ($(#[$doc:meta])* $name:ident, $item:ty, $entry:pat => $part:expr) => {
+        $(#[$doc])*
+        #[must_use]
+        pub struct $name<'a, K, V> {
+            entries: Range<'a, K, V>,
+            remaining: usize,
+        }
+
+        impl<K, V> Clone for $name<'_, K, V> {
+            fn clone(&self) -> Self {
+                $name { entries: self.entries.clone(), remaining: self.remaining }
+            }
+        }
+
+        impl<'a, K, V> Iterator for $name<'a, K, V> {
+            type Item = $item;
+
+            fn next(&mut self) -> Option<$item> {
+                let $entry = self.entries.next()?;
+                self.remaining -= 1;
+                Some($part)
+            }
+
+            fn size_hint(&self) -> (usize, Option<usize>) {
+                (self.remaining, Some(self.remaining))
+            }
+
+            fn last(mut self) -> Option<$item> {
+                self.next_back()
+            }
+        }
+
+        impl<K, V> DoubleEndedIterator for $name<'_, K, V> {
+            fn next_back(&mut self) -> Option<Self::Item> {
+                let $entry = self.entries.next_back()?;
+                self.remaining -= 1;
+                Some($part)
+            }
+        }
+
+        impl<K, V> ExactSizeIterator for $name<'_, K, V> {}
+    };
+}
+
+iterator! {
+    /// The iterator of [`SortedMap::iter`].
+    Iter, (&'a K, &'a V), entry => entry
+}
+
+iterator! {
+    /// The iterator of [`SortedMap::keys`].
+    Keys, &'a K, (key, _) => key
+}
+
+iterator! {
+    /// The iterator of [`SortedMap::values`].
+    Values, &'a V, (_, value) => value
+}
+
+/// The iterator of [`SortedMap::iter_mut`].
+#[must_use]
+pub struct IterMut<'a, K, V> {
+    front: &'a mut [(K, V)],
+    middle: &'a mut [Chunk<K, V>],
+    back: &'a mut [(K, V)],
+}
+
+impl<'a, K, V> Iterator for IterMut<'a, K, V> {
+    type Item = (&'a K, &'a mut V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let [] = self.front {
+            if let [chunk, rest @ ..] = mem::take(&mut self.middle) {
+                self.front = chunk.as_mut_slice();
+                self.middle = rest;
+            } else {
+                self.front = mem::take(&mut self.back);
+            }
+        }
+        let [(key, value), rest @ ..] = mem::take(&mut self.front) else { return None };
+        self.front = rest;
+        Some((key, value))
+    }
+}
+
+impl<'a, K, V> IntoIterator for &'a SortedMap<K, V> {
+    type Item = (&'a K, &'a V);
+    type IntoIter = Iter<'a, K, V>;
+
+    fn into_iter(self) -> Iter<'a, K, V> {
+        self.iter()
+    }
+}
+
+impl<'a, K, V> IntoIterator for &'a mut SortedMap<K, V> {
+    type Item = (&'a K, &'a mut V);
+    type IntoIter = IterMut<'a, K, V>;
+
+    fn into_iter(self) -> IterMut<'a, K, V> {
+        self.iter_mut()
+    }
+}
+
+impl<K, V> IntoIterator for SortedMap<K, V> {
+    type Item = (K, V);
+    type IntoIter = std::vec::IntoIter<(K, V)>;
+
+    fn into_iter(mut self) -> Self::IntoIter {
+        let mut entries = mem::take(self.chunk_mut(0));
+        for chunk in 1..=self.earlier.len() {
+            entries.append(self.chunk_mut(chunk));
+        }
+        entries.into_iter()
+    }
+}
