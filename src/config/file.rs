@@ -25,8 +25,8 @@ use crate::node::{Caller, Event, Lineage, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
-    Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, OnEvent,
-    RaftNode, RaftNodeError, TokenError,
+    Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, Embedded,
+    OnEvent, RaftNode, RaftNodeError, TokenError,
 };
 use crate::quic::{NodeSettings, OperatorSource};
 
@@ -133,7 +133,9 @@ impl RaftNode {
         path: PathBuf,
         state_machine: BoxedMachine,
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        Box::pin(blocking(move || NodeFile::read(&path)?.start_blocking(state_machine, OnEvent(|_| ()))))
+        Box::pin(blocking(move || {
+            NodeFile::read(&path)?.start_blocking(Box::new((state_machine, OnEvent(|_| ()))))
+        }))
     }
 }
 
@@ -176,12 +178,10 @@ impl NodeFile {
         state_machine: Box<dyn StateMachine + Send>,
         on_event: fn(&Event),
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        Box::pin(self.start(BoxedMachine(state_machine), OnEvent(on_event)))
+        self.start_embedded(Box::new((BoxedMachine(state_machine), OnEvent(on_event))))
     }
 
     /// Starts the node like [`RaftNode::from_file`], with an observer.
-    ///
-    /// Your crate then compiles a driver for these two types. Without an observer, `from_file` builds much faster.
     ///
     /// # Errors
     ///
@@ -191,14 +191,15 @@ impl NodeFile {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        blocking(move || self.start_blocking(state_machine, observer)).await
+        self.start_embedded(Box::new((state_machine, observer))).await
     }
 
-    fn start_blocking<S, O>(self, state_machine: S, observer: O) -> Result<RaftNode, NodeFileError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-    {
+    #[inline(never)]
+    fn start_embedded(self, embedded: Box<dyn Embedded>) -> BoxFuture<Result<RaftNode, NodeFileError>> {
+        Box::pin(blocking(move || self.start_blocking(embedded)))
+    }
+
+    fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
         let (credentials, first_token) = self.read_others()?;
         let open = |address| {
             let port = Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
@@ -218,7 +219,7 @@ impl NodeFile {
             },
             RENEWAL_INTERVAL,
         );
-        let mut node = RaftNode::launch(settings, operator, None, state_machine, observer)?;
+        let mut node = RaftNode::launch(settings, operator, None, embedded)?;
         if let Some((address, port)) = port {
             let end =
                 port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;

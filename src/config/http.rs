@@ -18,6 +18,7 @@ use crate::driver::{Handle, meter};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health};
 use crate::quic::bind_socket;
+use crate::quic::task::{boxed, spawn};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -72,11 +73,11 @@ impl Port {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, gone) = oneshot::channel::<()>();
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             if let Err(error) = self.accept(node).await {
                 tracing::error!("the metrics endpoint has failed: {error}");
             }
-        });
+        }));
         std::thread::Builder::new().name("rivven http".to_owned()).spawn(move || {
             let _ = runtime.block_on(stopped);
             drop(runtime);
@@ -98,7 +99,7 @@ impl Port {
                 continue;
             };
             let (node, metrics) = (node.clone(), self.metrics.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 let answer = service_fn(|request| answer(request, &node, metrics.as_ref()));
                 let mut connection = http1::Builder::new();
                 let served = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);

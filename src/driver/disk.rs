@@ -144,11 +144,15 @@ impl ThreadDisk {
     /// # Errors
     ///
     /// If the operating system cannot start a thread.
-    pub fn start(mut storage: impl Storage + 'static) -> std::io::Result<ThreadDisk> {
+    pub fn start(storage: impl Storage + 'static) -> std::io::Result<ThreadDisk> {
+        ThreadDisk::start_boxed(Box::new(storage))
+    }
+
+    pub(crate) fn start_boxed(mut storage: Box<dyn Storage>) -> std::io::Result<ThreadDisk> {
         let (outbox, results) = mpsc::unbounded_channel();
         let saver = storage.detach_saver().map(|saver| start_saver(saver, outbox.clone())).transpose()?;
         let (saves, saver_gone) = saver.unzip();
-        let (thread, gone) = StorageThread::start(Box::new(storage), outbox.clone())?;
+        let (thread, gone) = StorageThread::start(storage, outbox.clone())?;
         Ok(ThreadDisk {
             thread: Some(thread),
             saves,

@@ -7,17 +7,16 @@
 use core::ops::Range;
 
 use super::audit::AuditLog;
-use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, Offset, PartitionId};
-use crate::node::{Event, Node, NotReady, Unfitness};
+use crate::node::{Event, NotReady, Unfitness};
 use crate::partition::metadata::{Delta, Metadata};
 use crate::raft::{Membership, Role, SoftState};
 use crate::swim;
 
-/// Logs an event of `node`.
+/// Logs an event of a node.
 #[expect(clippy::too_many_lines, reason = "a table with one message for each event")]
-pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &AuditLog) {
-    let term = node.standing().map(|standing| standing.term.value());
+pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metadata, audit: &AuditLog) {
+    let term = standing.map(|standing| standing.term.value());
     let _inside = tracing::error_span!("raft", term).entered();
     match event {
         Event::Alarm { from, refusal } => {
@@ -89,7 +88,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audi
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
-        Event::Metadata { deltas, .. } => changes(deltas, node.metadata()),
+        Event::Metadata { deltas, .. } => changes(deltas, metadata),
         Event::Formed { voters } => tracing::info!(voters = ?numbers(voters), "the cluster has formed"),
         Event::TakenIn => tracing::info!("this node has joined the cluster"),
         Event::Standing(standing) => leader(standing),

@@ -14,7 +14,8 @@ use crate::application::state_machine::StateMachine;
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::node::{Event, LinkState, Node, Output, Problem, Status};
+use crate::node::{Event, Health, LinkState, MachineStatus, Node, Output, Problem, Status};
+use crate::partition::metadata::Metadata;
 use crate::partition::replicas::Replicas;
 use crate::raft::{Refusal, Role};
 use crate::swim::{self, State, Swim};
@@ -105,11 +106,8 @@ impl Totals<'_> {
 
 impl<S: StateMachine> Observer<S> for Meter {
     fn output(&mut self, _now: Instant, output: &Output) {
-        let Output::Event(event) = output else { return };
-        if matches!(event, Event::Alarm { .. }) {
-            counter!("rivven_alarms_total").increment(1);
-        } else if matches!(event, Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) {
-            counter!("rivven_duplicate_ids_total").increment(1);
+        if let Output::Event(event) = output {
+            count_event(event);
         }
     }
 
@@ -127,18 +125,30 @@ impl<S: StateMachine> Observer<S> for Meter {
     }
 
     fn stopped(&mut self) {
-        for metric in list().iter().filter(|metric| !metric.is_counter && !LABELED.contains(&metric.name)) {
-            gauge!(metric.name).set(0);
-        }
-        for state in ["up", "down"] {
-            gauge!("rivven_links", "state" => state).set(0);
-        }
-        for kind in Problem::KINDS {
-            gauge!("rivven_problems", "kind" => *kind).set(0);
-        }
-        for state in STATES.iter().filter(|_| self.has_gossip) {
-            gauge!("rivven_members", "state" => state.to_string()).set(0);
-        }
+        reset_gauges(self.has_gossip);
+    }
+}
+
+fn count_event(event: &Event) {
+    if matches!(event, Event::Alarm { .. }) {
+        counter!("rivven_alarms_total").increment(1);
+    } else if matches!(event, Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) {
+        counter!("rivven_duplicate_ids_total").increment(1);
+    }
+}
+
+fn reset_gauges(has_gossip: bool) {
+    for metric in list().iter().filter(|metric| !metric.is_counter && !LABELED.contains(&metric.name)) {
+        gauge!(metric.name).set(0);
+    }
+    for state in ["up", "down"] {
+        gauge!("rivven_links", "state" => state).set(0);
+    }
+    for kind in Problem::KINDS {
+        gauge!("rivven_problems", "kind" => *kind).set(0);
+    }
+    for state in STATES.iter().filter(|_| has_gossip) {
+        gauge!("rivven_members", "state" => state.to_string()).set(0);
     }
 }
 
@@ -154,11 +164,31 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     let status = node.status();
     export_raft(&status);
     export_counters(&status, totals);
-    gauge!("rivven_log_bytes").set(large(node.log_bytes()));
-    let machine = node.machine_status();
+    export_machine(&node.machine_status(), node.sessions());
+    export_log(node.log_bytes(), node.accepts_only_deletions());
+    export_health(&node.health(), totals);
+    export_metadata(node.metadata());
+    if let Some(replicas) = node.replicas() {
+        export_replicas(replicas, node.metadata());
+    }
+    // These totals come last, so that the others keep their places without them.
+    if let Some(swim) = node.gossip() {
+        export_gossip(swim, totals);
+    }
+}
+
+fn export_machine(machine: &MachineStatus, sessions: usize) {
     gauge!("rivven_diverged").set(flag(machine.difference.is_some()));
     gauge!("rivven_address_conflicts").set(float(machine.address_conflicts.len()));
-    let health = node.health();
+    gauge!("rivven_sessions").set(float(sessions));
+}
+
+fn export_log(bytes: u64, is_disk_full: bool) {
+    gauge!("rivven_log_bytes").set(large(bytes));
+    gauge!("rivven_disk_full").set(flag(is_disk_full));
+}
+
+fn export_health(health: &Health, totals: &mut Totals<'_>) {
     gauge!("rivven_ready").set(flag(health.ready.is_ok()));
     for kind in Problem::KINDS {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
@@ -177,23 +207,17 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     gauge!("rivven_scrub_remaining_bytes").set(large(health.integrity.remaining_bytes));
     gauge!("rivven_damaged_batches").set(large(health.integrity.damaged_batches));
     totals.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
-    gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
-    gauge!("rivven_sessions").set(float(node.sessions()));
-    gauge!("rivven_topics").set(float(node.metadata().topics().count()));
-    gauge!("rivven_partitions").set(float(node.metadata().partitions()));
-    gauge!("rivven_partitions_leaderless").set(float(node.metadata().leaderless_count()));
     let usage = health.database.unwrap_or_default();
     gauge!("rivven_database_free_bytes").set(large(usage.free_bytes.unwrap_or_default()));
     gauge!("rivven_database_journal_bytes").set(large(usage.journal_bytes));
     gauge!("rivven_database_retained_bytes").set(large(usage.retained_bytes));
     totals.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
-    if let Some(replicas) = node.replicas() {
-        export_replicas(replicas, node.metadata());
-    }
-    // These totals come last, so that the others keep their places without them.
-    if let Some(swim) = node.gossip() {
-        export_gossip(swim, totals);
-    }
+}
+
+fn export_metadata(metadata: &Metadata) {
+    gauge!("rivven_topics").set(float(metadata.topics().count()));
+    gauge!("rivven_partitions").set(float(metadata.partitions()));
+    gauge!("rivven_partitions_leaderless").set(float(metadata.leaderless_count()));
 }
 
 fn export_raft(status: &Status) {
@@ -275,7 +299,7 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
     totals.export(&counter!("rivven_refutations_total"), *refutations);
 }
 
-fn export_replicas(replicas: &Replicas, metadata: &crate::partition::metadata::Metadata) {
+fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
     let led = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let (mut leading, mut under_replicated, mut below_min) = (0, 0, 0);
     for (id, view) in led.map(|(id, replica)| (id, replica.view())) {

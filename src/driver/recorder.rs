@@ -167,16 +167,10 @@ impl Recorder {
     }
 
     /// Writes the recorded steps to a file on a separate thread.
-    fn write_in_background<S: StateMachine>(
-        &mut self,
-        reason: Reason,
-        by: Vec<FlightSender>,
-        node: &Node<S>,
-    ) {
+    fn write_in_background(&mut self, reason: Reason, by: Vec<FlightSender>) {
         let (settings, wanted) = (self.settings.clone(), Arc::clone(&self.wanted));
         wanted.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
-        self.ring.settled(node);
         let write = move || {
             let written = tape.map_or(Err(RecorderError::Nothing), |tape| write(&settings, tape));
             wanted.is_writing.store(false, Ordering::Release);
@@ -187,6 +181,13 @@ impl Recorder {
         if std::thread::Builder::new().name("flight".to_owned()).spawn(write).is_err() {
             // The closure is dropped with its senders, so the waiting requests fail.
             self.wanted.is_writing.store(false, Ordering::Release);
+        }
+    }
+
+    fn free_discarded(&mut self) {
+        if let Some(discarded) = self.ring.take_discarded() {
+            // Without a thread, it is dropped here.
+            let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
         }
     }
 
@@ -224,14 +225,12 @@ impl<S: StateMachine> Observer<S> for Recorder {
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         self.ring.settled(node);
-        if let Some(discarded) = self.ring.take_discarded() {
-            // Without a thread, it is dropped here.
-            let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
-        }
+        self.free_discarded();
         if let Some(halt) = node.halted() {
             self.write_last(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
         } else if let Some((reason, by)) = self.take_wanted() {
-            self.write_in_background(reason, by, node);
+            self.write_in_background(reason, by);
+            self.ring.settled(node);
         }
     }
 

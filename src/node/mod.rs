@@ -86,15 +86,16 @@ use core::time::Duration;
 use self::context::Context;
 use self::context::work::Work;
 use self::executor::host::Host;
+use self::executor::slot::{Slot, TypedSlot};
 use self::parts::state::State;
 use self::protocol::{Incoming, LocalInput};
 use crate::application::state_machine::StateMachine;
-use crate::base::id::BootId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::formation::{self, Formation, Founding};
-use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
+use crate::formation::Founding;
+use crate::partition::upkeep::Upkeep;
+use crate::raft::Raft;
 
 pub use self::api::Said;
 pub use self::api::config::{Config, Gossip, Limits, Partitioning};
@@ -163,12 +164,27 @@ pub type Survivor = ForcedRecovery;
 /// [`changed_keys`](StateMachine::changed_keys) has a key with the prefix or returns `None`, and answers it with
 /// [`query_again`](StateMachine::query_again). This does not work together with `offload`.
 pub struct Node<S> {
+    core: CoreWith<TypedSlot<S>>,
+}
+
+/// A node without the type of its state machine. It has all the logic, which is therefore compiled only once.
+type Core<'a> = CoreWith<dyn Slot + 'a>;
+
+struct CoreWith<T: ?Sized> {
     cx: Context,
     state: State,
-    host: Host<S>,
     halted: Option<Halt>,
     /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
     first_election: Option<Duration>,
+    /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
+    host: Host<T>,
+}
+
+impl<S> Node<S> {
+    fn of_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
+        let host = Host::new(TypedSlot::new(state_machine));
+        Node { core: CoreWith { cx, state, halted: None, first_election: None, host } }
+    }
 }
 
 impl<S: StateMachine> Node<S> {
@@ -211,77 +227,28 @@ impl<S: StateMachine> Node<S> {
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
-        let config = config.checked()?;
-        if let Some(gossip) = &config.gossip {
-            gossip.plan(config.id, durable.boot, Vec::new()).validate()?;
-        }
-        let is_damaged = durable.standing == formation::FormationState::Damaged;
-        let is_alone = Node::<S>::is_only_voter(&config, &durable);
-        let boot = boot_after(&durable, seed);
-        let is_member = durable.standing.cluster().is_some();
-        if durable.standing == formation::FormationState::Removed {
-            return Err(StartError::Removed);
-        }
-        if let Some(superseded) = durable.superseded() {
-            return Err(superseded.into());
-        }
-        let formation = start_formation(&config, founding, durable.standing, seed, now)?;
-        let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
-        let database = state_machine.stored().map(|stored| stored.handle().clone());
-        database.as_ref().map_or(Ok(()), |database| database.check_directory())?;
-        if formation.is_founding() && !config.peers.is_empty() {
-            state.binary_versions.note_initial_state(&state_machine)?;
-        }
-        let mut cx = Context::start(config, seed, boot, formation, now);
-        cx.is_on_disk = database.is_some();
-        cx.jobs.database = database;
-        cx.applied_bytes = durable.logs.room().awaiting_snapshot;
-        let mut node = Node { cx, state, host: Host::new(state_machine), halted: None, first_election: None };
-        if is_damaged {
-            node.cx.gate.begin_with(formation::FormationState::Damaged);
-        }
-        if is_member {
-            let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
-            let (hard_state, entries) = (durable.hard_state, durable.entries);
-            // A cluster that has never had a leader is still new.
-            node.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(now);
-            let found = Recovered { snapshot, hard_state, entries };
-            let found = recovery::complete(
-                &mut node.cx,
-                node.host.get_mut(),
-                &node.state.binary_versions.own,
-                found,
-            )?;
-            node.resume(found.snapshot.clone())?;
-            if let Some(outdated) = upgrades::features::outdated(&node.cx) {
-                return Err(outdated.into());
-            }
-            node.start_raft(found)?;
-            let raft = node.cx.raft.as_mut().expect("Raft has just started");
-            raft.keep_earlier_promises();
-        }
-        node.check_database(is_alone)?;
-        node.read_first_deadline()?;
-        node.state.join.update_links_and_announcements(&mut node.cx);
+        let (cx, state) = route::start::parts(founding, config, seed, &durable, &state_machine, now)?;
+        let mut node = Node::of_parts(cx, state, state_machine);
+        node.core_mut().recover(durable)?;
         Ok(node)
     }
 
     /// Limits the scrub of a node that has had no input yet.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_scrub_rate(&mut self, bytes_per_second: u64) {
-        self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
+        self.core.state.repair.set_scrub_rate(self.core.cx.now, bytes_per_second);
     }
 
     /// Sets the priority of a node that has had no input yet.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_priority(&mut self, priority: u8) {
-        self.state.leadership.priority = priority;
+        self.core.state.leadership.priority = priority;
     }
 
     /// Sets the first election timeout of a founding node that has had no input yet.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_first_election(&mut self, delay: Option<Duration>) {
-        self.first_election = delay;
+        self.core.first_election = delay;
     }
 
     /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.
@@ -290,6 +257,20 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Panics if an invariant is violated, which is a bug in this crate.
     pub fn assert_invariants(&self) {
+        self.core().assert_invariants()
+    }
+
+    fn core(&self) -> &Core<'_> {
+        &self.core
+    }
+
+    fn core_mut(&mut self) -> &mut Core<'_> {
+        &mut self.core
+    }
+}
+
+impl Core<'_> {
+    fn assert_invariants(&self) {
         self.cx.formation.assert_invariants();
         if let Some(raft) = &self.cx.raft {
             raft.assert_invariants();
@@ -297,7 +278,7 @@ impl<S: StateMachine> Node<S> {
         if let Some(swim) = self.cx.swim.as_deref() {
             swim.assert_invariants();
         }
-        if let Some(replicas) = self.replicas() {
+        if let Some(replicas) = &self.state.replica_host.replicas {
             replicas.assert_invariants();
         }
         let under_way = self.state.proposals.under_way().saturating_sub(self.cx.access.under_way());
@@ -306,20 +287,6 @@ impl<S: StateMachine> Node<S> {
             under_way.saturating_sub(1) <= self.cx.config.limits.proposals_max,
             "{under_way} proposals are under way"
         );
-    }
-
-    fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
-        self.host.forget_initial_state();
-        self.cx.access.read(&recovered.entries);
-        self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
-        let Context { config, boot, seed, now, raft, is_offloaded, .. } = &mut self.cx;
-        let raft =
-            raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
-        if *is_offloaded {
-            raft.let_caller_read();
-        }
-        self.state.each(|part| part.handle_raft_started(&mut self.cx));
-        Ok(())
     }
 
     /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
@@ -442,6 +409,10 @@ impl<S: StateMachine> Node<S> {
         work.or_else(|| self.state.control.take_search(&self.cx))
     }
 
+    fn take_upkeep(&mut self) -> Option<Upkeep> {
+        self.state.repair.take_task(self.state.replica_host.replicas.as_ref())
+    }
+
     fn next_deadline(&self) -> Option<Instant> {
         if self.halted.is_some() {
             return None;
@@ -457,39 +428,9 @@ impl<S: StateMachine> Node<S> {
 impl<S> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Node");
-        debug.field("id", &self.cx.config.id).field("formation", &self.cx.formation.standing());
-        debug.field("raft", &self.cx.raft).finish_non_exhaustive()
+        debug.field("id", &self.core.cx.config.id).field("formation", &self.core.cx.formation.standing());
+        debug.field("raft", &self.core.cx.raft).finish_non_exhaustive()
     }
-}
-
-fn start_formation(
-    config: &Config,
-    founding: Founding,
-    standing: formation::FormationState,
-    seed: Seed,
-    now: Instant,
-) -> Result<Formation, StartError> {
-    let is_used = founding == Founding::Never && standing.is_founding();
-    let standing = if is_used { formation::FormationState::Fresh } else { standing };
-    let (address, peers) = (config.address.clone(), config.peers.clone());
-    if founding != Founding::Unrestricted && standing == formation::FormationState::Fresh && peers.is_empty()
-    {
-        return Err(StartError::NoFoundingRecord);
-    }
-    let formation = Formation::start(config.id, address, peers, standing, seed, now).restricted_to(founding);
-    let cache_time = config.limits.address_cache_time;
-    let formation = if cache_time.is_zero() { formation } else { formation.proving_address(cache_time) };
-    Ok(formation.listening_for(config.limits.founding_delay))
-}
-
-/// Returns the boot number of this start. A node that has lost its boot numbers draws one that no earlier start can
-/// have used, because boot numbers identify its reads and calls for ever.
-fn boot_after(durable: &Durable, seed: Seed) -> BootId {
-    let is_damaged = durable.standing == formation::FormationState::Damaged;
-    if is_damaged && durable.boot == BootId::default() {
-        return BootId::new((seed.stream("boot after damage", 0).draw() >> 2) | (1 << 61));
-    }
-    durable.boot.next()
 }
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ mod node;
 mod renamed;
 mod server;
 mod signal;
+pub(crate) mod task;
 mod tls;
 
 pub use self::client::access::AccessError;
@@ -93,8 +94,10 @@ pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeEr
 pub use self::join::newcomer::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
 #[doc(hidden)]
-pub use self::node::boxed::BoxedMachine;
+pub use self::node::boxed::{BoxedMachine, IndirectMachine};
 pub use self::node::builder::NodeBuilder;
+#[cfg(feature = "config-base")]
+pub(crate) use self::node::embedded::Embedded;
 pub use self::node::error::RaftNodeError;
 pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
 pub use self::node::memory::MemoryBudget;

@@ -61,8 +61,9 @@ impl Process {
         };
         let operator = OperatorSource::Given(Box::new(cluster.credentials(Caller::Operator)?));
         let directory = Some(Arc::clone(&cluster.directory));
-        let node = RaftNode::launch(settings, operator, directory, state_machine, OnEvent(|_| ()))
-            .map_err(|error| TestClusterError::Node { id, error })?;
+        let node =
+            RaftNode::launch(settings, operator, directory, Box::new((state_machine, OnEvent(|_| ()))))
+                .map_err(|error| TestClusterError::Node { id, error })?;
         Ok(Process {
             control: node.control(),
             watched: node.watched(),

@@ -17,8 +17,12 @@ pub(super) fn of_fields(value: &impl Serialize) -> Fields {
     if ciborium::into_writer(value, &mut described).is_err() {
         return Fields::new();
     }
-    let as_one_field = |_| ciborium::from_reader(&described[..]).map(|all| Fields::from([(Digest(0), all)]));
-    ciborium::from_reader(&described[..]).or_else(as_one_field).unwrap_or_default()
+    of_described(&described)
+}
+
+fn of_described(described: &[u8]) -> Fields {
+    let as_one_field = |_| ciborium::from_reader(described).map(|all| Fields::from([(Digest(0), all)]));
+    ciborium::from_reader(described).or_else(as_one_field).unwrap_or_default()
 }
 
 /// Hashes all fields of a value together.

@@ -37,7 +37,7 @@ impl<'a> Effect<'a> {
     pub(crate) fn perform(
         self,
         context: &Context,
-        machine: &mut impl StateMachine,
+        machine: &mut dyn StateMachine,
     ) -> Result<Bytes, ApplyError> {
         match self {
             Effect::Command(command) => return machine.try_apply(context, command),

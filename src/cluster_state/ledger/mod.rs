@@ -148,6 +148,15 @@ impl ClusterState {
     ///
     /// Panics if the state machine panics, or returns an [`ApplyError`](crate::state_machine::ApplyError).
     pub fn apply_to(&mut self, at: Position, entry: &[u8], machine: &mut impl StateMachine) -> Applied {
+        self.apply_to_dyn(at, entry, machine)
+    }
+
+    pub(crate) fn apply_to_dyn(
+        &mut self,
+        at: Position,
+        entry: &[u8],
+        machine: &mut dyn StateMachine,
+    ) -> Applied {
         let before = self.version();
         self.apply_by(at, entry, |context, call| {
             let Some(effect) = Effect::of(&context, call, before) else { return Bytes::new() };
@@ -250,7 +259,7 @@ impl ClusterState {
         at: LogIndex,
         survivor: NodeId,
         address: &PeerName,
-        machine: &mut impl StateMachine,
+        machine: &mut dyn StateMachine,
     ) {
         self.enrollment.clear();
         self.directory.keep_only(survivor);

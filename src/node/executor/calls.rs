@@ -17,7 +17,7 @@ use crate::node::snapshots::read_back;
 
 /// Changes the state. The error is the message of a failure, after which the state is undefined.
 pub(in crate::node) fn change(
-    machine: &mut impl StateMachine,
+    machine: &mut dyn StateMachine,
     context: &Context,
     effect: Effect<'_>,
 ) -> Result<Bytes, CallError> {
@@ -40,7 +40,7 @@ pub(in crate::node) struct Progress {
 }
 
 /// Asks for the next deadline, and for the keys that have changed after an index if there is one.
-pub(in crate::node) fn progress(machine: &impl StateMachine, after: Option<LogIndex>) -> Progress {
+pub(in crate::node) fn progress(machine: &dyn StateMachine, after: Option<LogIndex>) -> Progress {
     let keys = after.and_then(|after| catch_panic(|| machine.changed_keys(after)).ok()?);
     Progress { deadline: catch_panic(|| machine.next_deadline()), keys }
 }
@@ -67,7 +67,7 @@ pub(in crate::node) enum QueryOutcome {
 }
 
 pub(in crate::node) fn query(
-    machine: &impl StateMachine,
+    machine: &dyn StateMachine,
     context: &QueryContext,
     query: &[u8],
     services: Services,
@@ -83,7 +83,7 @@ pub(in crate::node) fn query(
 }
 
 /// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
-pub(in crate::node) fn grows(machine: &impl StateMachine, command: &[u8]) -> bool {
+pub(in crate::node) fn grows(machine: &dyn StateMachine, command: &[u8]) -> bool {
     catch_panic(|| machine.grows(command)).unwrap_or(true)
 }
 
@@ -108,7 +108,7 @@ pub(in crate::node) struct HashOutcome {
     pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
 }
 
-pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: HashOptions) -> HashOutcome {
+pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: HashOptions) -> HashOutcome {
     let HashOptions { version, feature_level, bytes_max, if_small, if_unknown } = hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
     let mut length = None;
@@ -131,11 +131,11 @@ pub(in crate::node) fn hash_state(machine: &impl StateMachine, hash_options: Has
 /// A copy of a state, with the function that checks its encoding. The error is the message of a panic.
 pub(in crate::node) type Copy = Result<(Frozen, Option<Decoder>), RestoreError>;
 
-pub(in crate::node) fn freeze(machine: &impl StateMachine) -> Copy {
+pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> Copy {
     read_back::encode(|| machine.freeze()).map(|frozen| (frozen, verifier(machine)))
 }
 
-fn verifier(machine: &impl StateMachine) -> Option<Decoder> {
+fn verifier(machine: &dyn StateMachine) -> Option<Decoder> {
     catch_panic(|| machine.verifier()).unwrap_or_default()
 }
 
@@ -149,7 +149,7 @@ pub(in crate::node) enum Unrestored {
 
 /// Replaces the state. The initial snapshot of a cluster is unverified, and need not be readable if it equals the state.
 pub(in crate::node) fn restore(
-    machine: &mut impl StateMachine,
+    machine: &mut dyn StateMachine,
     version: u16,
     state: &[u8],
     is_initial: bool,

@@ -4,12 +4,11 @@
 //! cases it passes the value to the flight recorder, in the form in which [`StandIn`](crate::flight::StandIn) expects it.
 
 use core::cell::{Cell, OnceCell};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
-use super::loan::{Lend, Release, ReturnSlot, lend, release};
+use super::slot::Slot;
 use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::CallError;
@@ -29,13 +28,8 @@ pub(in crate::node) enum ClientPayload<'a> {
     Query(&'a [u8]),
 }
 
-/// A state machine, which may be lent to a job.
-pub(in crate::node) struct Host<S> {
-    /// Empty while the state machine is lent.
-    machine: OnceCell<S>,
-    return_slot: Arc<ReturnSlot<S>>,
-    lend: Option<Lend<S>>,
-    release: Option<Release<S>>,
+/// A state machine in its slot `T`, and the results of its last task.
+pub(in crate::node) struct Host<T: ?Sized> {
     /// It stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
     /// The initial state, from before the state machine was first lent. The error is the message of a panic.
@@ -50,15 +44,12 @@ pub(in crate::node) struct Host<S> {
     pub(in crate::node) tap: Tap,
     /// Whether a call whose panic the node does not catch has not returned yet.
     pub(in crate::node) is_in_call: Cell<bool>,
+    pub(in crate::node) slot: T,
 }
 
-impl<S> Host<S> {
-    pub(in crate::node) fn new(machine: S) -> Host<S> {
+impl<T> Host<T> {
+    pub(in crate::node) fn new(slot: T) -> Host<T> {
         Host {
-            machine: machine.into(),
-            return_slot: Arc::default(),
-            lend: None,
-            release: None,
             authorizer: OnceCell::new(),
             initial_state: None,
             is_taken: false,
@@ -67,36 +58,27 @@ impl<S> Host<S> {
             is_replaced: false,
             tap: Tap::default(),
             is_in_call: Cell::new(false),
+            slot,
         }
     }
+}
 
+impl Host<dyn Slot + '_> {
     /// Returns the state machine. If it is lent, this waits for the end of the job.
-    pub(in crate::node) fn get(&self) -> &S {
-        self.machine.get_or_init(|| self.return_slot.take_machine())
+    pub(in crate::node) fn get(&self) -> &dyn StateMachine {
+        self.slot.get()
     }
 
-    pub(in crate::node) fn get_mut(&mut self) -> &mut S {
-        self.get();
-        self.machine.get_mut().expect("it has just been taken back")
-    }
-
-    pub(in crate::node) fn allow_release(&mut self)
-    where
-        S: Send + 'static,
-    {
-        self.release = Some(release);
+    pub(in crate::node) fn get_mut(&mut self) -> &mut dyn StateMachine {
+        self.slot.get_mut()
     }
 
     /// Returns the work that drops the state machine, and `copies` of its state. Nothing may call it afterwards.
     #[cfg(feature = "driver-core")]
     pub(in crate::node) fn release(&mut self, copies: impl Send + 'static) -> Option<Work> {
-        let release = self.release.take()?;
-        let others = Box::new((copies, core::mem::take(&mut self.results), self.authorizer.take()));
-        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), others))
+        self.slot.release(Box::new((copies, core::mem::take(&mut self.results), self.authorizer.take())))
     }
-}
 
-impl<S: StateMachine> Host<S> {
     pub(in crate::node) fn authorize(
         &self,
         permissions: &Permissions<'_>,
@@ -106,7 +88,7 @@ impl<S: StateMachine> Host<S> {
             ClientPayload::Command(command) => self.authorizer().command(permissions, command),
             ClientPayload::Query(query) => self.authorizer().query(permissions, query),
         };
-        let verdict = match self.machine.get().and_then(S::replay) {
+        let verdict = match self.slot.replay() {
             Some(replay) => replay.verdict(),
             None => catch_panic(check).unwrap_or_else(|panic| {
                 Err(Denial::new(format!("the authorizer of the state machine panicked: {panic}")))
@@ -116,16 +98,9 @@ impl<S: StateMachine> Host<S> {
         verdict
     }
 
-    fn authorizer(&self) -> &Authorizer {
+    /// The first call needs the state machine, so it must come before that is lent.
+    pub(in crate::node) fn authorizer(&self) -> &Authorizer {
         self.authorizer.get_or_init(|| self.get().authorizer())
-    }
-
-    pub(in crate::node) fn allow_lending(&mut self)
-    where
-        S: Send + 'static,
-    {
-        self.authorizer();
-        self.lend = Some(lend);
     }
 
     /// Encodes the state now, because a node that bootstraps a cluster cannot wait for a job.
@@ -138,14 +113,14 @@ impl<S: StateMachine> Host<S> {
     }
 
     pub(in crate::node) fn may_lend(&self) -> bool {
-        self.lend.is_some() && !self.is_taken
+        self.slot.allows_lending() && !self.is_taken
     }
 
     /// Moves the state machine into the work that carries out a task.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let (lend, machine) = (self.lend?, self.machine.take()?);
+        let work = self.slot.lend(task)?;
         self.is_taken = true;
-        Some(lend(machine, Arc::clone(&self.return_slot), task))
+        Some(work)
     }
 
     /// Carries out a task on this thread. Returns the number of its entries or read-only calls that are done.
@@ -159,9 +134,8 @@ impl<S: StateMachine> Host<S> {
 
     /// Takes the state machine back from a task that has ended, with the results.
     pub(in crate::node) fn take_back(&mut self) {
-        if core::mem::take(&mut self.is_taken) && self.lend.is_some() {
-            self.get();
-            self.results = self.return_slot.take_results();
+        if core::mem::take(&mut self.is_taken) && self.slot.allows_lending() {
+            self.results = self.slot.take_back();
         }
     }
 
@@ -206,7 +180,7 @@ impl<S: StateMachine> Host<S> {
 
     /// Returns the waiting queries that a change releases: those that `find` returns, except in a replay.
     pub(in crate::node) fn released(&self, find: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
-        let numbers = self.machine.get().and_then(S::replay).map_or_else(find, Replay::released);
+        let numbers = self.slot.replay().map_or_else(find, Replay::released);
         self.tap.released(&numbers);
         numbers
     }

@@ -26,14 +26,14 @@
 //! |---|---|
 //! | `calls` | Each call of the state machine, with its panic caught |
 //! | `task` | The calls of one task |
-//! | `loan` | Moving the state machine to a job and back |
+//! | `slot` | Moving the state machine to a job and back |
 //! | `host` | Choosing between a result and a call |
 //! | `route::executor` | Scheduling tasks, and continuing with their results |
 //! | `requests::throttle` | Backpressure on the leader |
 
 pub(super) mod calls;
 pub(super) mod host;
-mod loan;
+pub(super) mod slot;
 pub(super) mod task;
 
 use core::time::Duration;

@@ -54,7 +54,7 @@ impl ExecutorTask {
     /// Carries the task out. It asks `continues` before each entry or read-only call but the first, and returns their number.
     pub(in crate::node) fn run(
         self,
-        machine: &mut impl StateMachine,
+        machine: &mut dyn StateMachine,
         results: &mut Results,
         continues: &mut dyn FnMut() -> bool,
     ) -> usize {
@@ -101,7 +101,7 @@ fn each_while<T>(
 }
 
 fn apply(
-    machine: &mut impl StateMachine,
+    machine: &mut dyn StateMachine,
     mut dry_run: DryRun,
     entries: &[Entry],
     changed: &mut VecDeque<Result<Bytes, CallError>>,
@@ -122,7 +122,7 @@ fn apply(
 
 /// Answers a read-only call, and returns the length of the answer.
 fn call_read_only(
-    machine: &impl StateMachine,
+    machine: &dyn StateMachine,
     call: &ReadOnlyCall,
     context: QueryContext,
     services: Services,
@@ -146,7 +146,7 @@ fn call_read_only(
 
 /// Restores the state machine from a snapshot, and returns the cluster state in it.
 pub(super) fn restore(
-    machine: &mut impl StateMachine,
+    machine: &mut dyn StateMachine,
     snapshot: &[u8],
     is_initial: bool,
 ) -> Result<ClusterState, Unrestored> {

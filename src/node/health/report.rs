@@ -1,14 +1,15 @@
-//! Collects the health of a node and the status of its state machine from the parts.
+//! Collects the status and the health of a node from the parts.
 
-use crate::application::state_machine::{RulesInForce, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
-use crate::node::{Health, MachineStatus, Node, NotReady};
+use crate::node::membership::gossip::{gossip_status, has_left_gossip};
+use crate::node::partitions::heartbeat::has_left_partitions;
+use crate::node::parts::state::State;
+use crate::node::{Core, Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
+use crate::raft::{self, Raft};
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the node's readiness, and the problems that [`Node::status`] does not report.
-    #[must_use]
-    pub fn health(&self) -> Health {
+impl Core<'_> {
+    pub(in crate::node) fn health(&self) -> Health {
         let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
         Health {
             ready: self.readiness(),
@@ -24,9 +25,64 @@ impl<S: StateMachine> Node<S> {
             integrity: self.state.repair.integrity(),
             unfitness: self.unfitness(),
             priority: self.state.leadership.priority,
-            lineage: self.lineage(),
+            lineage: self.cx.cluster_state.lineage(),
             database: self.cx.is_on_disk.then_some(self.cx.database.resources.usage),
         }
+    }
+
+    pub(in crate::node) fn machine_status(&self) -> MachineStatus {
+        MachineStatus {
+            rules: self.state.binary_versions.own.clone(),
+            in_force: self.cx.cluster_state.rules().cloned(),
+            waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
+            difference: self.state.comparison.difference.clone(),
+            applied: self.cx.applied,
+            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
+            address_conflicts: self.cx.cluster_state.directory().conflicts(),
+        }
+    }
+
+    pub(in crate::node) fn status(&self) -> Status {
+        let refused = self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
+        let refusal =
+            self.cx.formation.refusal().cloned().or_else(|| self.state.other_clusters.two_clusters(&self.cx));
+        Status {
+            node: self.cx.config.id,
+            address: self.cx.config.address.clone(),
+            boot: self.cx.boot,
+            formation: self.cx.formation.standing().clone(),
+            refusal: refusal.or_else(|| self.state.binary_versions.other_machine(&self.cx)),
+            raft: self.cx.raft.as_ref().map(raft_status),
+            peers: self.cx.peer_status(),
+            gossip: gossip_status(&self.cx),
+            stats: Stats { refused, ..self.cx.stats.clone() },
+            halted: self.halted.clone(),
+        }
+    }
+
+    pub(in crate::node) fn accepts_only_deletions(&self) -> bool {
+        self.state.snapshots.lacks_room() || self.cx.database.resources.is_full
+    }
+
+    pub(in crate::node) fn halted(&self) -> Option<&Halt> {
+        self.halted.as_ref().filter(|_| !self.cx.gate.awaits_last())
+    }
+
+    pub(in crate::node) fn has_left(&self) -> bool {
+        let (cx, State { forwards, leaving, proposals, tracker, .. }) = (&self.cx, &self.state);
+        let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
+        let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
+        leaving.since.is_some()
+            && has_answered
+            && self.state.lease_timer.is_durable(cx)
+            && has_left_partitions(cx)
+            && has_left_gossip(cx)
+            && !is_needed()
+    }
+
+    /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
+    pub(in crate::node) fn owes_answers(&self) -> bool {
+        self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_appended_until(indexes.commit))
     }
 
     pub(in crate::node) fn readiness(&self) -> Result<(), NotReady> {
@@ -47,26 +103,12 @@ impl<S: StateMachine> Node<S> {
             None => self.state.readiness.check(&self.cx, self.state.snapshots.lacks_room()),
         }
     }
+}
 
-    /// Returns the name and active version of the cluster's state machine, or `None` if the log has recorded none.
-    #[must_use]
-    #[doc(alias = "active_version")]
-    pub fn rules_in_force(&self) -> Option<&RulesInForce> {
-        self.cx.cluster_state.rules()
-    }
-
-    /// Returns the status of the state machine: its versions, its progress, and any divergence from the leader.
-    #[must_use]
-    #[doc(alias = "state_machine_status")]
-    pub fn machine_status(&self) -> MachineStatus {
-        MachineStatus {
-            rules: self.state.binary_versions.own.clone(),
-            in_force: self.cx.cluster_state.rules().cloned(),
-            waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
-            difference: self.state.comparison.difference.clone(),
-            applied: self.cx.applied,
-            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
-            address_conflicts: self.cx.cluster_state.directory().conflicts(),
-        }
-    }
+fn raft_status(raft: &Raft) -> RaftStatus {
+    let raft::SoftState { role, term, leader } = raft.standing();
+    let membership = raft.membership();
+    let voters = membership.members().filter(|node| membership.is_voter(*node)).collect();
+    let learners = membership.learners().iter().copied().collect();
+    RaftStatus { role, term, leader, indexes: raft.indexes(), voters, learners }
 }

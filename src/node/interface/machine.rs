@@ -1,41 +1,17 @@
 //! A node behind one `poll`, which yields everything that its driver must do.
-//!
-//! Each input or timeout begins a *drain*, whose outputs come in this order:
-//!
-//! ```text
-//!   dials, lineage, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
-//! ```
-//!
-//! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
-//! a flight recording could not replay. The state machine's next job begins only after `Settled`, so that an observer can
-//! look at it between two jobs.
 
 use core::ops::Deref;
-use core::time::Duration;
-use std::sync::Arc;
 
-use super::input::{Content, NodeInput};
-use super::job::{Kind, NodeJob};
+use super::drain::Duties;
+use super::input::NodeInput;
 use super::output::NodeOutput;
-use super::store_task::{Failure, StoreOperation, StoreTask};
-use super::tidying::Tidying;
+use super::store_task::{StoreOperation, StoreTask};
 use crate::application::state_machine::StateMachine;
-use crate::base::id::{NodeId, PeerName};
+use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::node::context::work::Work;
-use crate::node::protocol::{Incoming, LocalInput, StoreResult};
 use crate::node::{Config, Durable, Node, Output, StartError};
-
-/// Interval at which the node asks for the wall-clock time.
-const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which a full disk is checked for free space.
-const ROOM_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum duration of a graceful shutdown.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time by which it is extended while callers wait for committed commands.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A cluster node that replicates the state machine `S`, without performing any IO.
 ///
@@ -101,40 +77,11 @@ pub struct NodeMachine<S> {
     duties: Duties,
 }
 
-/// What the driver has been asked to do, beside the outputs of the node itself.
-#[derive(Clone, Debug)]
-struct Duties {
-    phase: Phase,
-    /// Configured peers for which there was no `Dial` yet.
-    undialed: Vec<PeerName>,
-    /// Revision of the last policy that was returned.
-    policy: Option<u64>,
-    is_lineage_reported: bool,
-    reads_wall_clock_at: Instant,
-    checks_room_at: Instant,
-    /// `None` if the driver schedules the maintenance of its store itself.
-    tidying: Option<Tidying>,
-    store_failure: Failure,
-    /// Start of the graceful shutdown for which there was no `Stop` yet.
-    leaves_since: Option<Instant>,
-    is_halt_reported: bool,
-}
-
-/// The kind of output that comes next in a drain.
-#[derive(Clone, Copy, Debug)]
-enum Phase {
-    Readings,
-    Outputs,
-    Work,
-    End,
-    Drained,
-}
-
 impl<S: StateMachine> NodeMachine<S> {
-    /// See [`Node::release_state_machine`].
+    /// Returns the job that drops the state machine of an offloaded node, which is unusable afterwards.
     #[cfg(feature = "driver-core")]
     pub(crate) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
-        self.node.release_state_machine()
+        self.node.core_mut().release_state_machine()
     }
 
     /// Starts a node from the state that its store has [recovered](crate::node::Storage::recover), at time `now`.
@@ -167,18 +114,7 @@ impl<S: StateMachine> NodeMachine<S> {
     pub fn new(mut node: Node<S>) -> NodeMachine<S> {
         node.hold_queries();
         node.detect_pauses();
-        let duties = Duties {
-            phase: Phase::Readings,
-            undialed: node.cx.config.peers.iter().rev().cloned().collect(),
-            policy: None,
-            is_lineage_reported: false,
-            reads_wall_clock_at: node.cx.now,
-            checks_room_at: node.cx.now,
-            tidying: Some(Tidying::default()),
-            store_failure: Failure::default(),
-            leaves_since: None,
-            is_halt_reported: false,
-        };
+        let duties = Duties::new(node.core());
         NodeMachine { node, duties }
     }
 
@@ -203,52 +139,19 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it.
     pub fn finish(mut self) -> StoreTask {
-        self.task(StoreOperation::Finish)
+        self.duties.task(StoreOperation::Finish)
     }
 
     /// Returns the ID of the node.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.node.cx.config.id
+        self.node.core.cx.config.id
     }
 
     /// Like `poll`, but first shows `observe` the output that a flight recording has for it, if there is one.
     #[doc(hidden)]
-    #[inline]
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
-        loop {
-            match self.duties.phase {
-                Phase::Readings => {
-                    if let Some(reading) = self.poll_reading() {
-                        return Some(reading);
-                    }
-                    self.duties.phase = Phase::Outputs;
-                }
-                Phase::Outputs => {
-                    if let Some(output) = self.node.next_output() {
-                        observe(&output);
-                        return Some(self.translate(output));
-                    }
-                    self.duties.phase = Phase::Work;
-                }
-                Phase::Work => {
-                    if let Some(work) = self.poll_work() {
-                        return Some(work);
-                    }
-                    self.duties.phase = Phase::End;
-                    return Some(NodeOutput::Settled);
-                }
-                Phase::End => {
-                    if let Some(last) =
-                        self.node.lend_state_machine().map(background).or_else(|| self.poll_stop())
-                    {
-                        return Some(last);
-                    }
-                    self.duties.phase = Phase::Drained;
-                }
-                Phase::Drained => return None,
-            }
-        }
+        self.duties.poll(self.node.core_mut(), &mut observe)
     }
 
     /// Returns a copy of this machine around a copy of its node, for the simulator.
@@ -268,115 +171,7 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
     pub(crate) fn is_timeout_due(&self, now: Instant) -> bool {
-        self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.cx.now)
-    }
-
-    fn poll_reading(&mut self) -> Option<NodeOutput> {
-        if let Some(peer) = self.duties.undialed.pop() {
-            return Some(NodeOutput::Dial(peer));
-        }
-        if self.node.halted().is_some() {
-            return None;
-        }
-        if let Some(lineage) = self.node.lineage().filter(|_| !self.duties.is_lineage_reported) {
-            self.duties.is_lineage_reported = true;
-            return Some(NodeOutput::Lineage(lineage));
-        }
-        let now = self.node.cx.now;
-        if self.duties.reads_wall_clock_at <= now {
-            self.duties.reads_wall_clock_at = now + WALL_CLOCK_INTERVAL;
-            return Some(NodeOutput::ReadWallClock);
-        }
-        if self.checks_room_at().is_some_and(|due| due <= now) {
-            self.duties.checks_room_at = now + ROOM_INTERVAL;
-            return Some(self.store(StoreOperation::CheckRoom));
-        }
-        if self.tidies_at().is_some_and(|due| due <= now) {
-            return Some(self.store(StoreOperation::Tidy));
-        }
-        None
-    }
-
-    fn store(&mut self, operation: StoreOperation) -> NodeOutput {
-        NodeOutput::Store(self.task(operation))
-    }
-
-    fn task(&mut self, operation: StoreOperation) -> StoreTask {
-        if let Some(tidying) = &mut self.duties.tidying {
-            tidying.note_begun();
-        }
-        StoreTask { operation, failure: Arc::clone(&self.duties.store_failure) }
-    }
-
-    /// Updates the schedule of the store's maintenance, if an input is the result of a task.
-    fn note_store_result(&mut self, now: Instant, input: &Content) {
-        let Some(tidying) = &mut self.duties.tidying else { return };
-        match input {
-            Content::Tidied { has_more } => tidying.set_tidy(!has_more),
-            Content::ForNode(Incoming::Local(LocalInput::Store(
-                StoreResult::Written(_) | StoreResult::Upkeep(_),
-            ))) => tidying.set_tidy(false),
-            Content::ForNode(Incoming::Local(LocalInput::Store(_))) | Content::NoResult => {}
-            Content::ForNode(_) => return,
-        }
-        tidying.note_ended(now);
-    }
-
-    #[inline]
-    fn translate(&mut self, output: Output) -> NodeOutput {
-        match output {
-            Output::Write(batch) => self.store(StoreOperation::Write(batch)),
-            Output::Read { id, read } => self.store(StoreOperation::Read { id, read }),
-            Output::SaveSnapshot(snapshot) => self.store(StoreOperation::Save(snapshot)),
-            Output::BuildSnapshot => {
-                let job = self.node.take_job().expect("one snapshot job waits for each announcement");
-                NodeOutput::Job(NodeJob(Kind::Snapshot(job)))
-            }
-            Output::Send { to, message } => NodeOutput::Send { to, message: message.into() },
-            Output::Dial(name) => NodeOutput::Dial(name),
-            Output::HangUp(name) => NodeOutput::HangUp(name),
-            Output::Reply { id, reply } => NodeOutput::Reply { id, reply: reply.into() },
-            Output::Gossip(output) => NodeOutput::Gossip(output),
-            Output::Event(event) => NodeOutput::Event(event),
-        }
-    }
-
-    fn poll_work(&mut self) -> Option<NodeOutput> {
-        let (revision, policy) = self.node.policy();
-        if self.duties.policy.replace(revision) != Some(revision) {
-            return Some(NodeOutput::Policy(policy.clone()));
-        }
-        if let Some(work) = self.node.take_work() {
-            return Some(background(work));
-        }
-        self.node.poll_upkeep().map(|task| self.store(StoreOperation::Upkeep(task)))
-    }
-
-    fn poll_stop(&mut self) -> Option<NodeOutput> {
-        if let Some(halt) = self.node.halted() {
-            let is_reported = core::mem::replace(&mut self.duties.is_halt_reported, true);
-            return (!is_reported).then(|| NodeOutput::Stop(Err(halt.clone())));
-        }
-        if self.node.cx.now < self.leaves_at()? && !self.node.has_left() {
-            return None;
-        }
-        self.duties.leaves_since = None;
-        Some(NodeOutput::Stop(Ok(())))
-    }
-
-    fn tidies_at(&self) -> Option<Instant> {
-        self.duties.tidying.as_ref()?.deadline()
-    }
-
-    fn checks_room_at(&self) -> Option<Instant> {
-        self.node.accepts_only_deletions().then_some(self.duties.checks_room_at)
-    }
-
-    /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.
-    fn leaves_at(&self) -> Option<Instant> {
-        let since = self.duties.leaves_since?;
-        let extension = if self.node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
-        Some(since + LEAVE_TIMEOUT + extension)
+        self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.core.cx.now)
     }
 }
 
@@ -384,21 +179,13 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     type Input = NodeInput;
     type Output = NodeOutput;
 
-    #[inline]
     fn handle(&mut self, now: Instant, input: NodeInput) {
-        self.note_store_result(now, &input.0);
-        let Content::ForNode(incoming) = input.0 else { return };
-        self.duties.phase = Phase::Readings;
-        if matches!(incoming, Incoming::Local(LocalInput::Leave)) {
-            self.duties.leaves_since.get_or_insert(now);
-        }
-        self.node.step(now, incoming);
+        self.duties.handle(self.node.core_mut(), now, input);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
         if self.is_timeout_due(now) {
-            self.duties.phase = Phase::Readings;
-            self.node.fire_timers(now);
+            self.duties.fire_timers(self.node.core_mut(), now);
         }
     }
 
@@ -408,11 +195,7 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
 
     /// Returns `None` only if the node has halted.
     fn deadline(&self) -> Option<Instant> {
-        if self.node.halted().is_some() {
-            return None;
-        }
-        let others = [self.node.next_deadline(), self.checks_room_at(), self.tidies_at(), self.leaves_at()];
-        Some(others.into_iter().flatten().fold(self.duties.reads_wall_clock_at, Instant::min))
+        self.duties.deadline(self.node.core())
     }
 }
 
@@ -422,8 +205,4 @@ impl<S> Deref for NodeMachine<S> {
     fn deref(&self) -> &Node<S> {
         &self.node
     }
-}
-
-fn background(work: Work) -> NodeOutput {
-    NodeOutput::Job(NodeJob(Kind::Background(work)))
 }

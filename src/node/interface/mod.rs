@@ -3,17 +3,21 @@
 //! | Module | Content |
 //! |---|---|
 //! | `machine` | [`NodeMachine`](super::NodeMachine), whose one `poll` yields everything that a driver must do |
+//! | `drain` | Its implementation |
 //! | `input`, `output`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
 //! | `storage`, `memory` | The trait of the store that runs its tasks, and a store without a disk |
 //! | `tidying` | The schedule of the store's maintenance |
 //! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
 //! | `inspect` | The read-only methods, which both have |
+//! | `offload` | The methods that move the state machine into jobs |
 
+mod drain;
 pub(super) mod input;
 mod inspect;
 pub(super) mod job;
 pub(super) mod machine;
 pub(super) mod memory;
+mod offload;
 pub(super) mod opaque;
 pub(super) mod output;
 mod released;

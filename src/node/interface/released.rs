@@ -11,19 +11,20 @@ impl<S: StateMachine> Machine for Node<S> {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        self.step(now, compat::input::decode(input, self.cx.config.id));
+        let incoming = compat::input::decode(input, self.core.cx.config.id);
+        self.core_mut().step(now, incoming);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.fire_timers(now);
+        self.core_mut().fire_timers(now);
     }
 
     fn poll(&mut self) -> Option<Output> {
-        self.next_output()
+        self.core_mut().next_output()
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.next_deadline()
+        self.core().next_deadline()
     }
 }
 
@@ -33,7 +34,7 @@ impl<S: StateMachine> Node<S> {
     /// Call this after draining the outputs. Have the store do the task in order with its writes, and pass the result with
     /// [`Input::upkeep_done`]. If a driver never calls this, damaged records stay damaged.
     pub fn poll_upkeep(&mut self) -> Option<Upkeep> {
-        self.state.repair.take_task(self.state.replica_host.replicas.as_ref())
+        self.core_mut().take_upkeep()
     }
 
     /// Returns the next job that the driver must run, if there is one.
@@ -45,14 +46,14 @@ impl<S: StateMachine> Node<S> {
         if let Some(job) = self.take_job() {
             return Some(Job::Snapshot(job));
         }
-        let work = self.take_work().or_else(|| self.lend_state_machine())?;
-        Some(Job::Background(BackgroundJob::new(self.cx.config.id, work)))
+        let work = self.core_mut().take_work().or_else(|| self.core_mut().lend_state_machine())?;
+        Some(Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.
     #[doc(hidden)]
     pub fn take_job(&mut self) -> Option<Frozen> {
-        self.cx.jobs.waiting.take()
+        self.core.cx.jobs.waiting.take()
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only background jobs.
@@ -61,12 +62,12 @@ impl<S: StateMachine> Node<S> {
     /// many thousands of partitions.
     #[doc(hidden)]
     pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
-        self.take_work().map(|work| BackgroundJob::new(self.cx.config.id, work))
+        self.core_mut().take_work().map(|work| BackgroundJob::new(self.core.cx.config.id, work))
     }
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
-        while self.state.control.driver_runs_jobs && self.take_background_job().is_some() {}
+        while self.core.state.control.driver_runs_jobs && self.take_background_job().is_some() {}
     }
 
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.
@@ -74,6 +75,6 @@ impl<S: StateMachine> Node<S> {
     /// Calling this method has no effect until the driver passes the input to the node.
     #[must_use]
     pub fn room_is_back(&self) -> Input {
-        compat::input::room_is_back(self.cx.config.id, self.cx.now)
+        compat::input::room_is_back(self.core.cx.config.id, self.core.cx.now)
     }
 }

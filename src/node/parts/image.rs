@@ -13,7 +13,6 @@ use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::Node;
 use crate::node::context::Context;
-use crate::node::executor::host::Host;
 use crate::raft;
 
 /// A checkpoint of a [`Node`]'s in-memory state, excluding its state machine.
@@ -34,10 +33,11 @@ impl<S> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
-        if !self.cx.outputs.is_empty() || self.cx.jobs.has_waiting() || self.halted.is_some() {
+        let core = &self.core;
+        if !core.cx.outputs.is_empty() || core.cx.jobs.has_waiting() || core.halted.is_some() {
             return None;
         }
-        Image::of(&self.cx, &self.state)
+        Image::of(&core.cx, &core.state)
     }
 }
 
@@ -61,7 +61,7 @@ impl Image {
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let (cx, state) = self.into_parts();
-        Node { cx, state, host: Host::new(state_machine), halted: None, first_election: None }
+        Node::of_parts(cx, state, state_machine)
     }
 
     fn into_parts(self) -> (Context, State) {

@@ -16,7 +16,7 @@ impl Durable {
     /// If the state is in memory and the state machine has a database, this also applies the entries, and returns the snapshot after them.
     pub(crate) fn load_into(
         &self,
-        machine: &mut impl StateMachine,
+        machine: &mut dyn StateMachine,
         is_in_memory: bool,
     ) -> Result<Option<Snapshot>, StartError> {
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;

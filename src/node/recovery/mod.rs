@@ -262,7 +262,7 @@ impl ForcedRecovery {
 /// not name the members that are gone.
 pub(super) fn complete(
     cx: &mut Context,
-    state_machine: &mut impl StateMachine,
+    state_machine: &mut dyn StateMachine,
     rules: &Rules,
     found: Recovered,
 ) -> Result<Recovered, StartError> {
@@ -320,7 +320,7 @@ pub(super) fn complete(
 }
 
 /// Restores a snapshot into the state machine, and returns the cluster state in it.
-fn restore_machine(snapshot: &Snapshot, machine: &mut impl StateMachine) -> Result<ClusterState, StartError> {
+fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Result<ClusterState, StartError> {
     let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
     match calls::restore(machine, cluster_state.version(), state, snapshot.at == BIRTH) {
         Ok(()) => Ok(cluster_state),
@@ -334,10 +334,10 @@ fn restore_machine(snapshot: &Snapshot, machine: &mut impl StateMachine) -> Resu
 fn apply_all(
     cluster_state: &mut ClusterState,
     entries: &[Entry],
-    machine: &mut impl StateMachine,
+    machine: &mut dyn StateMachine,
 ) -> Result<(), StateMachineFailure> {
     for (at, command) in commands(entries) {
-        let applied = catch_panic(|| cluster_state.apply_to(at, command, machine));
+        let applied = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
         applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
     }
     Ok(())

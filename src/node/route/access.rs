@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::application::access::{
-    ACCESS_CHANGES, ACCESS_CONTROL, Change, Policy, PolicyError, Revocation, Sender,
-};
-use crate::application::state_machine::StateMachine;
+use crate::application::access::{ACCESS_CHANGES, ACCESS_CONTROL, Change, PolicyError, Revocation, Sender};
 use crate::base::id::{RequestId, TopicId};
 use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
@@ -13,7 +10,7 @@ use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::permissions::grants_of;
 use crate::node::requests::replies::ReadRequest;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Node, Rejection, Reply};
+use crate::node::{Core, Rejection, Reply};
 use crate::raft::{self, Persist};
 
 /// Maximum number of changes and ends of sessions that are appended and not applied. They do not count as proposals, so
@@ -30,18 +27,7 @@ impl Change {
     }
 }
 
-impl<S> Node<S> {
-    /// Returns the access policy that the node has applied, and a number that grows when it changes.
-    ///
-    /// The node enforces the policy for requests. A transport needs it to close the connections of revoked certificates.
-    /// A change that is not committed must close none, since the node may need them to learn that the change was lost.
-    #[must_use]
-    pub fn policy(&self) -> (u64, &Policy) {
-        (self.cx.access.revision, self.cx.cluster_state.policy())
-    }
-}
-
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Raft -> policy: reads what has come into the log.
     pub(super) fn note_policy_changes(&mut self, persist: &Persist) {
         let cx = &mut self.cx;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::application::state_machine::CallError;
-use crate::application::state_machine::{Hashes, StateMachine};
+use crate::application::state_machine::Hashes;
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
@@ -13,7 +13,7 @@ use crate::node::executor::{TaskKind, calls};
 use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::HashPoll;
 use crate::node::upgrades::features::outdated;
-use crate::node::{Event, Halt, Node, StateMachineFailure};
+use crate::node::{Core, Event, Halt, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
@@ -21,7 +21,7 @@ const MARK_WORK: usize = 256;
 /// [Effort](effort) of a timer that runs inline: a millisecond.
 const TIMER_EFFORT: u64 = 10_000;
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
     /// (Raft §8).
     ///
@@ -171,7 +171,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Handles an entry about the state machine.
     fn handle_control_entry(&mut self, control: ControlEntry) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match control {
             ControlEntry::InForce(rules) => {
                 if let Err(other) = state.binary_versions.own.check(&rules) {
@@ -216,7 +216,7 @@ impl<S: StateMachine> Node<S> {
     /// Computes the hashes at the mark that was just applied. A small state is also read back, long before a snapshot would
     /// replace the log with it.
     pub(super) fn hash_state_at_mark(&mut self) {
-        let Node { cx, state, host, .. } = self;
+        let Core { cx, state, host, .. } = self;
         let (mark, mut answers) = (cx.applied, state.comparison.answers);
         let hashed = host.hash_state(state.comparison.hash_options(cx), &mut answers);
         state.comparison.note_length(mark, hashed.length);
@@ -235,7 +235,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
     pub(super) fn handle_audited(&mut self, found: Option<StateDigest>) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let Some(at) = state.audits.end(cx, found) else { return };
         match found {
             Some(StateDigest { hash: Some(hash), .. }) => {
@@ -251,7 +251,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Message -> verdict -> comparison. A leader learns of its own divergence only here, so this raises its alarm.
     pub(super) fn handle_hash_poll(&mut self, from: NodeId, poll: HashPoll) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
         if let Some(at) = state.verdict.outvoted_by(cx, from) {
@@ -261,7 +261,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Audits -> comparison: reports a large state that differs from the leader's.
     fn report_audit(&mut self) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         if let Some((at, (leader, versions, _))) = state.audits.mismatch(cx) {
             state.comparison.report(cx, &state.binary_versions, leader, versions, None, at);
         }

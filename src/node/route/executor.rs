@@ -4,7 +4,6 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use crate::application::state_machine::StateMachine;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
@@ -14,7 +13,7 @@ use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{Input, Node, Rejection};
+use crate::node::{Core, Input, Rejection};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.
@@ -22,35 +21,15 @@ const ENTRIES_MAX: usize = 2048;
 /// Maximum size of these entries in bytes, unless the first one is larger.
 const ENTRY_BYTES_MAX: usize = 256 * 1024;
 
-impl<S: StateMachine> Node<S> {
-    /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.
-    ///
-    /// Call this before the first input. The driver must then run all jobs for which
-    /// [`uses_state_machine`](crate::node::BackgroundJob::uses_state_machine) is `true`, preferably on one thread that it keeps. There is at most one at a
-    /// time. The leader admits commands only as fast as they are applied.
-    ///
-    /// This call itself may call the state machine. There are no such jobs if that [runs inline](StateMachine::runs_inline).
-    pub fn offload(&mut self)
-    where
-        S: Send + 'static,
-    {
-        self.host.allow_release();
-        if !self.host.get().runs_inline() {
-            self.defer_calls();
-            self.host.allow_lending();
-        }
-    }
-
-    /// Returns the job that drops the state machine, if [`offload`](Node::offload) was called. The node is unusable afterwards.
+impl Core<'_> {
+    /// Returns the job that drops the state machine, if the node is offloaded. The node is unusable afterwards.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
+    pub(in crate::node) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
         let work = self.host.release(core::mem::take(&mut self.cx.jobs))?;
         Some(crate::node::BackgroundJob::new(self.cx.config.id, work))
     }
 
-    /// Like [`offload`](Node::offload), for a driver that carries out the tasks with [`execute`](Node::execute).
-    #[doc(hidden)]
-    pub fn defer_calls(&mut self) {
+    pub(in crate::node) fn defer_calls(&mut self) {
         self.cx.is_offloaded = true;
         match &mut self.cx.raft {
             Some(raft) => raft.let_caller_read(),
@@ -58,18 +37,10 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Returns whether a task waits for [`execute`](Node::execute), and if so, whether it applies entries.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn pending_task(&self) -> Option<bool> {
-        self.state.executor.kind().map(|kind| matches!(kind, TaskKind::Apply))
-    }
-
-    /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
-    #[doc(hidden)]
-    pub fn execute(&mut self, mut continues: impl FnMut() -> bool) -> Option<Input> {
+    /// Carries out the pending task on this thread.
+    pub(in crate::node) fn execute(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<Input> {
         let task = self.task()?;
-        let count = self.host.run(task, &mut continues);
+        let count = self.host.run(task, continues);
         Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
     }
 
@@ -131,7 +102,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Answers the committed renewals that wait behind a slow state machine.
     fn answer_renewals(&mut self) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
         let may = is_slow && cx.leads() && cx.metadata().feature_level() >= SESSIONS_END;
         let Some(raft) = cx.raft.as_ref().filter(|_| may) else { return };

@@ -1,16 +1,16 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
-use crate::application::state_machine::{DatabaseReader, StateMachine};
+use crate::application::state_machine::DatabaseReader;
 use crate::base::id::WriteId;
 use crate::node::backup::data::ExportResult;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
-use crate::node::{Halt, Node};
+use crate::node::{Core, Halt};
 use crate::partition::upkeep::UpkeepResult;
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     pub(in crate::node) fn handle_local(&mut self, input: LocalInput) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match input {
             LocalInput::Link { name, state: link } => self.handle_link(name, link),
             LocalInput::Unreachable(node) => {
@@ -29,7 +29,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn handle_store_result(&mut self, result: StoreResult) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match result {
             StoreResult::Written(id) => self.handle_written(id),
             StoreResult::WriteFailed { id, reason } => self.halt(Halt::WriteFailed { id, reason }),
@@ -67,7 +67,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     pub(in crate::node) fn handle_job_result(&mut self, result: JobResult) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match result {
             JobResult::SnapshotBuilt(bytes) => self.snapshot_built(bytes),
             JobResult::Executed { count } => self.handle_executed(count),

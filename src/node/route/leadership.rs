@@ -2,13 +2,12 @@
 
 use core::time::Duration;
 
-use crate::application::state_machine::StateMachine;
 use crate::base::primitives::saturating_u32;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::{Node, Unfitness};
+use crate::node::{Core, Unfitness};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.
     pub(in crate::node) fn review_leadership(&mut self) {
         if self.state.leadership.is_due(&self.cx) {
@@ -23,7 +22,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Log and database -> leader: names the length of the longest command for which a full disk has room.
     fn report_command_limit(&mut self) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let limit =
             state.snapshots.command_limit().into_iter().chain(cx.database.resources.command_limit).min();
         if let Some(leader) = cx.leader()
@@ -36,7 +35,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Repair -> controller: names the partitions that no new replica can copy from this node.
     fn report_damage(&mut self) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let damaged = state.repair.damaged_and_short(cx.metadata());
         let Some(leader) = cx.leader().filter(|_| !damaged.is_empty()) else { return };
         if leader == cx.config.id {
@@ -60,7 +59,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn measure_fitness(&self) -> Fitness {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let command_time = state.proposals.throttle.cost();
         let backlog = saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
         // A node that gets no entries has no backlog.

@@ -1,14 +1,13 @@
 //! Routes the greetings of other lineages, and stops a node that a later generation has superseded.
 
-use crate::application::state_machine::StateMachine;
 use crate::base::id::NodeId;
 use crate::node::membership::lineage::{Finding, pass_on};
 use crate::node::protocol::StoreResult;
 use crate::node::protocol::message::Greeting;
 use crate::node::recovery::marks;
-use crate::node::{Halt, Lineage, Node, Superseded};
+use crate::node::{Core, Halt, Lineage, Superseded};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Greeting -> lineages -> other clusters, or the halt.
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
         match self.state.lineages.handle_greeting(&mut self.cx, from, greeting) {
@@ -20,7 +19,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Halts if `by` is a later generation of this cluster. The driver learns of it when the reason is durable.
     pub(super) fn stop_for(&mut self, by: Lineage, witness: NodeId) {
-        if self.lineage().is_none_or(|own| by == own || !by.continues(&own)) {
+        if self.cx.cluster_state.lineage().is_none_or(|own| by == own || !by.continues(&own)) {
             return;
         }
         let superseded = Superseded { by, witness };

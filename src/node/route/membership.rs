@@ -1,6 +1,5 @@
 //! Routes the steps of bootstrapping, joining and leaving a cluster between formation, the gate, Raft and the parts.
 
-use crate::application::state_machine::StateMachine;
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::cluster_state::directory::Listing;
@@ -10,11 +9,11 @@ use crate::node::membership::changes::suspend;
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
-use crate::node::{CallId, Caller, Event, Halt, Life, Node, Notice, Peer};
+use crate::node::{CallId, Caller, Core, Event, Halt, Life, Notice, Peer};
 use crate::partition::controller::Heartbeat;
 use crate::raft::{self, Membership, Recovered};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Heartbeat -> controller, or registrations in a cluster without partitioning.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, beat: Heartbeat) {
         if let Some(registration) = self.state.control.handle_heartbeat(&mut self.cx, from, beat) {
@@ -99,7 +98,7 @@ impl<S: StateMachine> Node<S> {
         life: Life,
         proves: Option<CallId>,
     ) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         if !handle_announce(cx, from, &listing) {
             return;
         }

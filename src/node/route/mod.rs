@@ -13,6 +13,7 @@ mod lineage;
 mod membership;
 mod requests;
 mod snapshots;
+pub(super) mod start;
 mod stored;
 
 use super::executor::host::ClientPayload;
@@ -20,9 +21,8 @@ use super::health::readiness::answer_probe;
 use super::membership::join::is_to_us;
 use super::parts::Part;
 use super::requests::authority::{Rank, is_revoked};
-use super::{Caller, Event, LinkState, Node, Notice, Output, Peer};
+use super::{Caller, Core, Event, LinkState, Notice, Output, Peer};
 use crate::application::access::Permissions;
-use crate::application::state_machine::StateMachine;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_u64;
@@ -32,7 +32,7 @@ use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
         self.install_restored();
@@ -111,7 +111,7 @@ impl<S: StateMachine> Node<S> {
         if let raft::Output::Persist(persist) = &output {
             self.note_policy_changes(persist);
         }
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
                 state.time_keeper.note_logged(cx, &persist);
@@ -268,7 +268,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Message -> formation, raft, or the part of the node that waits for it.
     pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let is_foreign = state.lineages.is_foreign(cx, from) && !message.may_cross_lineages();
         if is_foreign || state.other_clusters.is_from_other_cluster(cx, from, &message) {
             return cx.count_refusal(from, Refusal::Stranger);
@@ -284,7 +284,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn route_message(&mut self, from: NodeId, message: PeerMessage) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
             PeerMessage::Raft(_) | PeerMessage::Announce { .. } if is_revoked(cx, from) => {
@@ -356,7 +356,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
             state.other_clusters.note_refused_member(cx, from);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::application::access::Sender;
-use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal};
@@ -21,10 +20,10 @@ use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::may_raise;
-use crate::node::{CallId, Caller, Event, Node, Rejection, Reply};
+use crate::node::{CallId, Caller, Core, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Requester, request: RemoteRequest) {
         let sender = match from {
             Requester::Role(role) => self.cx.access.sender_of(role),
@@ -44,7 +43,7 @@ impl<S: StateMachine> Node<S> {
     /// Serves a request whose sender has the rank for it.
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
         let query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match request {
             RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
@@ -97,7 +96,7 @@ impl<S: StateMachine> Node<S> {
     fn serve_node_request(&mut self, id: RequestId, sender: &Arc<Sender>, request: NodeRequest) {
         let reply = match request {
             NodeRequest::Health => self.health_reply(),
-            NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.lineage())),
+            NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.cx.cluster_state.lineage())),
             NodeRequest::ScrubRate(rate) => {
                 self.state.repair.set_scrub_rate(self.cx.now, rate);
                 self.cx.node_reply(&NodeReply::Empty)

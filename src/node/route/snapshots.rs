@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::application::state_machine::{Decoder, StateMachine, catch_panic};
+use crate::application::state_machine::{Decoder, catch_panic};
 use crate::base::id::{NodeId, Term};
 use crate::base::machine::Machine;
 use crate::base::sorted_map::SortedMap;
@@ -13,10 +13,10 @@ use crate::node::executor::calls::Unrestored;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
 use crate::node::snapshots::transfer::{excessive_length, transfer_done};
-use crate::node::{Event, Halt, Node, NotReady, SnapshotMessage, StartError, StateMachineFailure};
+use crate::node::{Core, Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Begins a snapshot if one is due. With an executor, that waits until it is idle.
     pub(in crate::node) fn consider_snapshot(&mut self) {
         if !self.cx.is_offloaded && self.is_snapshot_due() {
@@ -48,7 +48,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Message -> transfers. Reports a snapshot that is above the limit.
     pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let excessive = excessive_length(cx, &state.join, &state.snapshots, from, &message);
         if let Some((index, bytes)) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
             let limit = cx.config.limits.snapshot_state_bytes_max;

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
+use crate::application::state_machine::DatabaseError;
 use crate::application::state_machine::stored::{DatabaseReader, Round};
-use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::message::StateMessage;
-use crate::node::{Config, Durable, Event, Node, StartError};
+use crate::node::{Config, Core, Durable, Event, StartError};
 use crate::raft::Content;
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     /// Returns whether no other node could lead, according to the whole log.
     pub(in crate::node) fn is_only_voter(config: &Config, durable: &Durable) -> bool {
         let Some(snapshot) = &durable.snapshot else {
@@ -38,16 +38,9 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
-    /// Returns whether the node ignores appends, because its database is not known to have the state.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn lacks_state(&self) -> bool {
-        self.cx.lacks_state
-    }
-
     /// Message -> state transfer or snapshot transfers.
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         match message {
             StateMessage::Request(number, request) => {
                 state.state_transfer.handle_request(cx, from, number, request)
@@ -59,7 +52,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Sends a member a snapshot at or after an index, or builds one for its next request.
     fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         let is_member = cx.membership().is_some_and(|members| members.contains(to));
         if !cx.leads() || !is_member || state.transfers.receivers().any(|(node, _)| node == to) {
             return;
@@ -75,7 +68,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Reports a failed read, and ends the work that has waited for it. If the disk is at fault, a write halts the node.
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
-        let Node { cx, state, .. } = self;
+        let Core { cx, state, .. } = self;
         cx.database.note_failure(cx.now, reader);
         cx.event(Event::DatabaseUnreadable { reader, reason });
         match reader {

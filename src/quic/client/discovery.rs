@@ -14,6 +14,7 @@ use super::{Client, Wire};
 use crate::base::id::PeerName;
 use crate::base::time;
 use crate::node::{Reply, Request};
+use crate::quic::task::spawn;
 
 /// Time between two questions, and the time limit for each.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -30,7 +31,7 @@ impl Client {
             return;
         }
         let (shared, address) = (Arc::clone(&self.shared), address.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let deadline = Instant::now() + INTERVAL;
             let reply = shared.ask(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
             let Ok(Reply::Members(members)) = reply else { return };

@@ -20,6 +20,7 @@ use crate::quic::connection::{
     was_rejected_for_certificate,
 };
 use crate::quic::signal::{SetOnDrop, Signal};
+use crate::quic::task::spawn;
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
@@ -92,7 +93,7 @@ impl RequestStream {
     /// Runs a task until the connection is closed or has no streams.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (connection, is_unused) = (self.connection().clone(), self.0.path.is_unused.signal.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 biased;
                 () = is_unused.raised() => {}
@@ -119,11 +120,9 @@ impl RequestStream {
         let (stream, replies) = path.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.turns.clone(), None)));
+        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.turns.clone(), None)));
         let replies = FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX);
-        tokio::spawn(
-            Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.continued))),
-        );
+        spawn(Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.continued))));
         Ok(RequestStream(Arc::new(Owner { path, shared })))
     }
 

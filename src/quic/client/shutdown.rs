@@ -10,6 +10,7 @@ use super::operation::Operation;
 use super::{Client, Shared, Wire};
 use crate::client::{ClientError, Namespace};
 use crate::quic::connection::closing::ClosedEndpoint;
+use crate::quic::task::boxed;
 
 /// # Shutting down
 impl Client {
@@ -101,7 +102,7 @@ impl Client {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
         let shared = Arc::clone(&self.shared);
-        runtime.spawn(async move { shared.lifecycle.unless_closed(task).await }).abort_handle()
+        runtime.spawn(boxed(async move { _ = shared.lifecycle.unless_closed(task).await })).abort_handle()
     }
 
     /// Spawns a task that releases something. A shutdown waits for it.

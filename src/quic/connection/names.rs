@@ -25,6 +25,7 @@ use crate::base::id::PeerName;
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::quic::signal::Signal;
+use crate::quic::task::spawn;
 
 /// A boxed future, as returned by trait objects.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -123,7 +124,7 @@ impl Names {
         let (names, name, answer) = (Arc::clone(self), name.clone(), self.resolver.resolve(name));
         let earlier = known.addresses.clone();
         drop(looked_up);
-        tokio::spawn(async move {
+        spawn(async move {
             let answer = timeout(LOOKUP_TIMEOUT, answer).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
             let answer = answer.map_err(Arc::new);
             names.note(name, &answer);

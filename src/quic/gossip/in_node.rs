@@ -17,6 +17,7 @@ use crate::driver::Handle;
 use crate::node::Input;
 use crate::quic::connection::closing;
 use crate::quic::connection::endpoint::{self, EndpointRole, ReloadableEndpoint};
+use crate::quic::task::spawn;
 use crate::quic::{Credentials, EndpointError, Environment};
 use crate::swim::Output;
 
@@ -45,7 +46,7 @@ impl NodeGossip {
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
         let gossip = Gossip::start(endpoint, cluster, own, incoming, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
-        let task = tokio::spawn(feed(node, received, Arc::clone(&pending_answers)));
+        let task = spawn(feed(node, received, Arc::clone(&pending_answers)));
         Ok((
             NodeGossip { gossip, pending_answers, task, socket: Arc::downgrade(&environment.socket) },
             renewable,

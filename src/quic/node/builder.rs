@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::embedded::Embedded;
 use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system};
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::driver::recorder::{self};
-use crate::driver::{Clock, Observer, Storage, ThreadDisk, run_blocking};
+use crate::driver::{Clock, Observer, Storage, run_blocking};
 use crate::node::Config;
 use crate::quic::{ConnectionLimits, Credentials, Environment};
 
@@ -81,7 +82,11 @@ impl NodeBuilder {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        let start = || NodeSettings::from(self).start_tethered(OwnerLink::default(), state_machine, observer);
+        self.start_embedded(Box::new((state_machine, observer)))
+    }
+
+    fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
+        let start = || NodeSettings::from(self).start_tethered(OwnerLink::default(), embedded);
         run_blocking(start).map_err(|error| system("cannot start a thread", error))?
     }
 
@@ -105,14 +110,8 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        NodeSettings::from(self).launch(
-            parts,
-            ThreadDisk::start,
-            tokio::spawn,
-            OwnerLink::default(),
-            state_machine,
-            observer,
-        )
+        let parts = parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) });
+        NodeSettings::from(self).start_on(parts, OwnerLink::default(), Box::new((state_machine, observer)))
     }
 }
 

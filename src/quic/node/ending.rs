@@ -12,6 +12,7 @@ use super::launch::DriverHandle;
 use crate::base::primitives::lock;
 use crate::driver::DriverError;
 use crate::quic::signal::Signal;
+use crate::quic::task::boxed;
 use crate::quic::{BoxFuture, RaftNodeError};
 
 pub(super) struct Ending {
@@ -49,7 +50,7 @@ impl Ending {
     #[cfg(feature = "config-base")]
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(parts) = &mut *lock(&self.parts) {
-            parts.tasks.spawn(task);
+            parts.tasks.spawn(boxed(task));
         }
     }
 
@@ -85,10 +86,10 @@ impl Ending {
 
     fn run(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {
         let is_done = is_done.set_on_drop(true);
-        self.runtime.spawn(async move {
+        self.runtime.spawn(boxed(async move {
             work.await;
             drop(is_done);
-        });
+        }));
     }
 }
 

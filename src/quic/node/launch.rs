@@ -12,17 +12,18 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::embedded::{BoxedClock, Embedded, Observers, OwnerObservers};
 use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
-use crate::application::state_machine::StateMachine;
 use crate::base::id::{NodeId, PeerName};
+use crate::driver::event_loop::EventLoop;
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
-    Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, StorageError,
+    Clock, Disk, DriverError, Handle, Owner, SegmentStorage, StartReport, Storage, StorageError,
     SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
 };
 use crate::flight::Key;
-use crate::node::{Caller, Durable, Node, StartError};
+use crate::node::{Caller, Durable, StartError};
 use crate::quic::server::newcomers::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 
@@ -39,6 +40,14 @@ pub struct Parts<St, C> {
     pub durable: Durable,
     /// Clock of the node.
     pub clock: C,
+}
+
+impl<St, C: Clock + Send + 'static> Parts<St, C> {
+    /// Erases the type of the clock, and converts the store.
+    pub(super) fn erase<T>(self, convert: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
+        let Parts { seams, gossip, storage, durable, clock } = self;
+        Parts { seams, gossip, storage: convert(storage), durable, clock: BoxedClock(Box::new(clock)) }
+    }
 }
 
 /// A node that a [`NodeBuilder`](crate::quic::NodeBuilder) has started.
@@ -122,6 +131,7 @@ pub(super) struct OwnerLink {
     pub(super) _folder: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) newcomers: Option<JoinQueue>,
+    pub(super) observers: Option<OwnerObservers>,
 }
 
 impl OwnerLink {
@@ -135,16 +145,11 @@ impl OwnerLink {
 
 impl NodeSettings {
     /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
-    pub(super) fn start_tethered<S, O>(
+    pub(super) fn start_tethered(
         self,
         tether: OwnerLink,
-        state_machine: S,
-        observer: O,
-    ) -> Result<RunningNode, LaunchError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-    {
+        embedded: Box<dyn Embedded>,
+    ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
         let owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
@@ -159,60 +164,46 @@ impl NodeSettings {
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
         let gossip = gossip_bind.map(|bind| self.listen(bind)).transpose()?;
         folder.begin_service()?;
-        if let Some(stored) = state_machine.stored() {
+        if let Some(stored) = embedded.state_machine().stored() {
             stored.default_to(data_dir);
         }
         drop(inside);
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };
-        self.launch(parts, ThreadDisk::start, tokio::spawn, tether, state_machine, observer)
+        self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), tether, embedded)
+    }
+
+    /// Starts the node, with a thread for its store.
+    #[inline(never)]
+    pub(super) fn start_on(
+        self,
+        parts: Parts<Box<dyn Storage>, BoxedClock>,
+        tether: OwnerLink,
+        embedded: Box<dyn Embedded>,
+    ) -> Result<RunningNode, LaunchError> {
+        self.launch(parts, ThreadDisk::start_boxed, Box::new(tokio::spawn), tether, embedded)
     }
 
     /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
-    pub(super) fn launch<S, O, St, C, D>(
+    pub(super) fn launch<St, D: Disk + Send + 'static>(
         self,
-        parts: Parts<St, C>,
-        start_disk: impl FnOnce(St) -> io::Result<D>,
-        spawn: impl FnOnce(DriverTask) -> DriverHandle,
+        parts: Parts<St, BoxedClock>,
+        start_disk: fn(St) -> io::Result<D>,
+        spawn: Box<dyn FnOnce(DriverTask) -> DriverHandle + '_>,
         mut tether: OwnerLink,
-        state_machine: S,
-        observer: O,
-    ) -> Result<RunningNode, LaunchError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-        C: Clock + Send + 'static,
-        D: Disk + Send + 'static,
-    {
+        embedded: Box<dyn Embedded>,
+    ) -> Result<RunningNode, LaunchError> {
         self.check_identity()?;
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
         let _inside = span.enter();
-        let NodeSettings {
-            config,
-            credentials,
-            connections,
-            recorder,
-            scrub_rate,
-            priority,
-            first_election,
-            founding,
-            ..
-        } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
         let (mut handle, receiver) = inbox();
         let inputs = handle.separate_inputs();
-        let (peers, gossips) = (config.peers.clone(), config.gossip.is_some());
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = seams.entropy.child("node", 0);
-        let address = config.address.clone();
-        let mut node = Node::start_with(founding, config, seed, durable, state_machine, clock.now())?;
-        node.offload();
-        node.set_priority(priority);
-        node.set_first_election(first_election);
-        if let Some(rate) = scrub_rate {
-            node.set_scrub_rate(rate);
-        }
+        let with_observers = embedded.start(&self, seed, durable, clock.now())?;
+        let NodeSettings { config, credentials, connections, recorder, .. } = self;
         let (recorder, trigger) = recorder
             .map(|settings| {
                 let key = Key::draw(&mut seams.entropy.stream("flight key", 0));
@@ -222,22 +213,24 @@ impl NodeSettings {
         let mut transport = QuicTransport::start_with_newcomers(
             &seams,
             &credentials,
-            peers,
+            config.peers,
             &handle,
             connections,
             trigger.clone(),
             tether.newcomers.take(),
         )?;
-        if gossips {
+        if config.gossip.is_some() {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;
         }
         let disk = start_disk(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
-        let observers = ((recorder, ExpiryGauge::new(renewal.clone(), clock.now())), (watcher, observer));
-        let driver = Driver::new(node, clock, transport, disk, observers, receiver).with_inputs(inputs);
-        tracing::info!(%address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
+        let expiry = ExpiryGauge::new(renewal.clone(), clock.now());
+        let node = with_observers(Observers { recorder, expiry, watcher, of_owner: tether.observers.take() });
+        let mut driver = EventLoop::new(node, clock, transport, disk, receiver);
+        driver.inputs = inputs;
+        tracing::info!(address = %config.address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run = async move { driver.run_until(tether.ends()).await };
         let task = spawn(Box::pin(run.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })

@@ -8,6 +8,7 @@ pub(super) mod boxed;
 pub(super) mod builder;
 pub(super) mod clients;
 pub(super) mod control;
+pub(super) mod embedded;
 mod ending;
 pub(super) mod error;
 pub(super) mod launch;

@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 
 use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
+use super::embedded::Embedded;
 use super::ending::Ending;
 use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
 use super::lineage_notifier::LineageNotifier;
@@ -85,7 +86,12 @@ impl RaftNodeBuilder {
                 None => OperatorSource::Development,
             };
             let (settings, temporary) = self.config.into_settings(self.bind, self.budget)?;
-            RaftNode::launch(settings, operator, temporary.map(Arc::new), state_machine, OnEvent(|_| ()))
+            RaftNode::launch(
+                settings,
+                operator,
+                temporary.map(Arc::new),
+                Box::new((state_machine, OnEvent(|_| ()))),
+            )
         };
         Box::pin(async { spawn_blocking(start).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
@@ -150,26 +156,24 @@ impl RaftNode {
     }
 
     /// Starts a node and its client. This blocks.
-    pub(crate) fn launch<S, O>(
+    pub(crate) fn launch(
         settings: NodeSettings,
         operator: OperatorSource,
         temporary: Option<Arc<tempfile::TempDir>>,
-        state_machine: S,
-        observer: O,
-    ) -> Result<RaftNode, RaftNodeError>
-    where
-        S: StateMachine + Send + 'static,
-        O: Observer<S> + Send + 'static,
-    {
+        embedded: Box<dyn Embedded>,
+    ) -> Result<RaftNode, RaftNodeError> {
         if is_clock_paused() {
             tracing::warn!(
                 "tokio's clock is paused, so requests time out while the node waits for its disk or its network; use real time, \
                  or run the application in virtual time with `rivven_sim::application`"
             );
         }
-        RaftNode::assemble(settings, operator, temporary, |settings, tether, own| {
-            settings.start_tethered(tether, state_machine, (observer, own))
-        })
+        RaftNode::assemble(
+            settings,
+            operator,
+            temporary,
+            Box::new(|settings, tether| settings.start_tethered(tether, embedded)),
+        )
     }
 
     /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
@@ -200,12 +204,11 @@ impl RaftNode {
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
-        RaftNode::assemble(
-            settings,
-            OperatorSource::Given(Box::new(operator)),
-            None,
-            |settings, tether, own| settings.launch(parts, Ok, spawn, tether, state_machine, (observer, own)),
-        )
+        let embedded = Box::new((state_machine, observer));
+        let start = |settings: NodeSettings, tether| {
+            settings.launch(parts.erase(|disk| disk), Ok, Box::new(spawn), tether, embedded)
+        };
+        RaftNode::assemble(settings, OperatorSource::Given(Box::new(operator)), None, Box::new(start))
     }
 
     /// Opens the client of a node, lets `start` start the node, and connects the two.
@@ -213,7 +216,7 @@ impl RaftNode {
         mut settings: NodeSettings,
         operator: OperatorSource,
         temporary: Option<Arc<tempfile::TempDir>>,
-        start: impl FnOnce(NodeSettings, OwnerLink, OwnObservers) -> Result<RunningNode, LaunchError>,
+        start: Box<dyn FnOnce(NodeSettings, OwnerLink) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
@@ -225,11 +228,11 @@ impl RaftNode {
         let (newcomers, reception) =
             settings.shared.take().map(|shared| reception::open(client.clone(), shared)).unzip();
         let (owner, dropped) = oneshot::channel();
-        let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers };
         let (observer, reachability) = reachability::watch();
         let notifier = LineageNotifier(settings.lineage_to.take());
-        let RunningNode { handle, watched, task, renewal, recorder } =
-            start(settings, tether, (Meter::default(), (observer, notifier)))?;
+        let observers = Some((Meter::default(), (observer, notifier)));
+        let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers, observers };
+        let RunningNode { handle, watched, task, renewal, recorder } = start(settings, tether)?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());
         Ok(RaftNode {
@@ -244,6 +247,3 @@ impl RaftNode {
         })
     }
 }
-
-/// The observers of every `RaftNode`.
-type OwnObservers = (Meter, (reachability::Tracker, LineageNotifier));

@@ -17,12 +17,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{Content, read_file};
 use super::current::Full;
+use super::folder::AnyFolder;
 use super::gap::Gap;
 use super::replay::{Next, Replay};
 use super::spares::segment_name;
 use crate::base::codec;
 use crate::base::primitives::to_usize;
-use crate::storage::folder::{Bytes as FileBytes, Folder};
+use crate::storage::folder::Bytes as FileBytes;
 
 pub(super) const NAME: &str = "checkpoint";
 const UNFINISHED: &str = "checkpoint.new";
@@ -36,7 +37,7 @@ const BYTES_PER_BYTE: u64 = 8;
 const INTERVALS_PER_JOB: u64 = 16;
 
 /// Reads the checkpoint, if it belongs to a log that consists of the segments `numbers`.
-pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option<Replay> {
+pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Option<Replay> {
     let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk()?;
     let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
@@ -58,7 +59,7 @@ pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option
 }
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
-pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
+pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
     let mut bytes = vec![0; 8];
     codec::encode_into(replay, &mut bytes);
     let checksum = xxh3_64_with_seed(&bytes[8..], FORMAT);
@@ -80,7 +81,7 @@ pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
 /// Replays up to `most` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
 ///
 /// It gives up if a segment is released meanwhile, or has damage outside of payloads.
-fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Option<u64> {
+fn advance(folder: &dyn AnyFolder, owner: u64, full: &[Full], most: u64) -> Option<u64> {
     let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
     let mut replay = load(folder, owner, &numbers).unwrap_or_default();
     for (read, written) in full.iter().skip(replay.full.len()).enumerate() {
@@ -105,8 +106,8 @@ fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Optio
 }
 
 /// Runs the jobs that bring the checkpoint forward, one at a time.
-pub(super) struct Checkpoints<F: Folder> {
-    folder: F,
+pub(super) struct Checkpoints {
+    folder: Box<dyn AnyFolder>,
     /// Receives the length of the checkpoint when the running job has released the directory.
     job: Option<mpsc::Receiver<Option<u64>>>,
     /// Number of the segment that was the current one when the last job began.
@@ -115,8 +116,8 @@ pub(super) struct Checkpoints<F: Folder> {
     length: u64,
 }
 
-impl<F: Folder> Checkpoints<F> {
-    pub(super) fn new(folder: F, segment: u64) -> Checkpoints<F> {
+impl Checkpoints {
+    pub(super) fn new(folder: Box<dyn AnyFolder>, segment: u64) -> Checkpoints {
         Checkpoints { folder, job: None, begun_in: segment, length: 0 }
     }
 
@@ -138,7 +139,7 @@ impl<F: Folder> Checkpoints<F> {
         self.begun_in = last.number + 1;
         let (folder, full) = (self.folder.share(), full.to_vec());
         self.folder.run(Box::new(move || {
-            let length = advance(&folder, owner, &full, interval * INTERVALS_PER_JOB);
+            let length = advance(&*folder, owner, &full, interval * INTERVALS_PER_JOB);
             drop(folder);
             let _ = result.send(length);
         }));
@@ -146,7 +147,7 @@ impl<F: Folder> Checkpoints<F> {
 }
 
 /// Releases the directory, so that it can be opened again at once.
-impl<F: Folder> Drop for Checkpoints<F> {
+impl Drop for Checkpoints {
     fn drop(&mut self) {
         if let Some(job) = self.job.take() {
             self.folder.wait_for_jobs();

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use super::folder::{AnyFile, AnyFolder};
 use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
@@ -18,7 +19,7 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::log::{Entry, What};
 use crate::partition::records;
 use crate::storage::StorageError;
-use crate::storage::folder::{Bytes as FileBytes, Folder, is_lost};
+use crate::storage::folder::{Bytes as FileBytes, is_lost};
 
 /// Number of bytes that are given up together when the disk cannot read one of them.
 const BLOCK_BYTES: usize = 4096;
@@ -90,14 +91,14 @@ impl Fault {
 
 impl Content {
     /// Reads a whole segment.
-    pub(super) fn load<F: Folder>(folder: &F, number: u64, owner: u64) -> Result<Content, Fault> {
+    pub(super) fn load(folder: &dyn AnyFolder, number: u64, owner: u64) -> Result<Content, Fault> {
         let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(Fault::System)?;
         Content::of(bytes, number, owner)
     }
 
     /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
-    pub(super) fn load_readable<F: Folder>(
-        folder: &F,
+    pub(super) fn load_readable(
+        folder: &dyn AnyFolder,
         name: &str,
         number: u64,
         owner: u64,
@@ -288,7 +289,7 @@ impl Content {
 }
 
 /// Reads the first record of a segment, if it is valid.
-pub(super) fn first_record<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Decoded> {
+pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Decoded> {
     let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
     let header = content.record(HEADER_BYTES)?;
     content.decode(HEADER_BYTES, header).ok()
@@ -317,19 +318,19 @@ pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> 
 }
 
 /// Reads a whole file with `read`.
-pub(super) fn read_file<F: Folder>(
-    folder: &F,
+pub(super) fn read_file(
+    folder: &dyn AnyFolder,
     name: &str,
-    read: impl FnOnce(&F::File, u64, &mut [u8]) -> io::Result<()>,
+    read: fn(&dyn AnyFile, u64, &mut [u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
     let file = folder.open(name)?;
     let mut bytes = vec![0; to_usize(file.length()?)];
-    read(&file, 0, &mut bytes)?;
+    read(&*file, 0, &mut bytes)?;
     Ok(bytes)
 }
 
 /// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
-pub(super) fn read_readable(file: &impl FileBytes, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+pub(super) fn read_readable(file: &dyn AnyFile, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
     match file.read(offset, buffer) {
         Err(error) if is_lost(&error) => {}
         read => return read,

@@ -5,15 +5,15 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::folder::{AnyFolder, File};
 use super::record::{HEADER_BYTES, Segment};
 use super::spares::{Creation, Spare, make_zeros, segment_name};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;
-use crate::storage::folder::{Bytes as _, Folder};
 
 /// The segment to which new records are written.
-pub(super) struct Current<F: Folder> {
-    pub(super) file: F::File,
+pub(super) struct Current {
+    pub(super) file: File,
     pub(super) segment: Segment,
     pub(super) length: u64,
     /// Offset of the first record after the state.
@@ -52,19 +52,19 @@ impl Full {
     }
 }
 
-impl<F: Folder> Current<F> {
+impl Current {
     /// Creates the file of a segment, from zeros or from a spare file. It is durable under its name when this
     /// returns.
     ///
     /// Its first record continues after the record with this serial number and checksum.
     pub(super) fn start(
-        folder: &F,
+        folder: &dyn AnyFolder,
         segment: Segment,
         length: u64,
         spare: Option<Spare>,
         serial: u64,
         checksum: u32,
-    ) -> io::Result<Current<F>> {
+    ) -> io::Result<Current> {
         let (mut file, beside, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
@@ -94,14 +94,14 @@ impl<F: Folder> Current<F> {
 
     /// Writes the record in `buffer` after the last one, without a sync.
     pub(super) fn put(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        self.put_with(buffer, F::File::write)
+        self.put_with(buffer, |file, at, bytes| file.write(at, bytes))
     }
 
     /// Passes the record in `buffer` to `write`, with the offset after the last one.
     pub(super) fn put_with(
         &mut self,
         buffer: &mut Vec<u8>,
-        write: impl FnOnce(&mut F::File, u64, &[u8]) -> io::Result<()>,
+        write: impl FnOnce(&mut File, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let serial = self.serial + 1;
         let checksum = self.segment.seal(self.end, serial, self.checksum, buffer);

@@ -1,15 +1,16 @@
 //! The store of a node that has never run. It has at most the [founding record](crate::formation#a-founding-record).
 
 use super::content::{Content, has_record_behind, read_file};
+use super::folder::AnyFolder;
 use super::format::{Change, Record};
 use super::is_of_store;
 use super::record::{HEADER_BYTES, Segment, record_bytes};
 use super::spares::{Creation, segment_name};
 use crate::formation::FormationState;
-use crate::storage::folder::{Bytes, Folder};
+use crate::storage::folder::Bytes;
 
 /// Returns whether `folder` has a store to which no node has written. An error counts as `false`.
-pub(crate) fn has_unused_store<F: Folder>(folder: &F) -> bool {
+pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
     let names = folder.list().unwrap_or_default();
     match names.iter().filter(|name| is_of_store(name)).collect::<Vec<_>>()[..] {
         [name] if *name == segment_name(1) => is_unused(folder) == Some(true),
@@ -18,7 +19,7 @@ pub(crate) fn has_unused_store<F: Folder>(folder: &F) -> bool {
     }
 }
 
-fn is_unused<F: Folder>(folder: &F) -> Option<bool> {
+fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
     let owner = Segment::decode(&read_file(folder, &segment_name(1), Bytes::read).ok()?).ok()?.owner;
     let mut content = Content::load(folder, 1, owner).ok()?;
     let Some(first) = content.passable(HEADER_BYTES) else {

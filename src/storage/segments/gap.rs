@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{Fault, read_file};
+use super::folder::AnyFolder;
 use super::spares::{GAP_SUFFIX, segment_name};
 use crate::base::codec;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::What;
-use crate::storage::folder::{Bytes as FileBytes, Folder};
+use crate::storage::folder::Bytes as FileBytes;
 
 const UNFINISHED: &str = "new-gap";
 
@@ -39,8 +40,8 @@ pub(super) struct Gap {
 
 impl Gap {
     /// Reads the gap with this number, if there is one.
-    pub(super) fn load<F: Folder>(
-        folder: &F,
+    pub(super) fn load(
+        folder: &dyn AnyFolder,
         prefix: &str,
         number: u64,
         owner: u64,
@@ -61,7 +62,7 @@ impl Gap {
         self.kept.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
     }
 
-    pub(super) fn save<F: Folder>(&self, folder: &F, number: u64, owner: u64) -> io::Result<()> {
+    pub(super) fn save(&self, folder: &dyn AnyFolder, number: u64, owner: u64) -> io::Result<()> {
         let body = codec::encode(self);
         let mut file = folder.create(UNFINISHED)?;
         file.write(0, &[&checksum(&body, number, owner)[..], &body].concat())?;
@@ -71,7 +72,7 @@ impl Gap {
 }
 
 /// Renames the file of a segment that the log no longer needs, so that an operator can examine it.
-pub(super) fn set_aside<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
+pub(super) fn set_aside(folder: &dyn AnyFolder, number: u64) -> io::Result<()> {
     let name = segment_name(number);
     folder.rename(&name, &format!("damaged.0.{name}"))
 }

@@ -4,12 +4,13 @@ use std::io;
 
 use super::content::{Content, Fault};
 use super::current::Full;
+use super::folder::AnyFolder;
 use super::heads::Heads;
 use super::logs::LocatedChange;
 use super::spares::segment_name;
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::Entry;
-use crate::storage::folder::{Folder, is_lost};
+use crate::storage::folder::is_lost;
 
 /// Batch positions of recently read segments.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl HeadsCache {
     }
 
     /// Returns the batch positions of a segment, and reads them from its file if necessary.
-    pub(super) fn look<F: Folder>(&mut self, folder: &F, owner: u64, full: &Full) -> io::Result<&Heads> {
+    pub(super) fn look(&mut self, folder: &dyn AnyFolder, owner: u64, full: &Full) -> io::Result<&Heads> {
         let segment = full.number;
         self.time += 1;
         if !self.has(segment) {
@@ -83,7 +84,7 @@ impl HeadsCache {
 }
 
 /// Finds the batches in the confirmed records of a segment. Those with a damaged payload become placeholders.
-pub(super) fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result<Heads> {
+pub(super) fn scan(folder: &dyn AnyFolder, owner: u64, full: &Full) -> io::Result<Heads> {
     let mut heads = Heads::default();
     let mut loaded = Content::load(folder, full.number, owner);
     if matches!(&loaded, Err(Fault::System(error)) if is_lost(error)) {

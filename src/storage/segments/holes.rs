@@ -2,14 +2,14 @@
 
 use std::io;
 
-use super::SegmentStorage;
+use super::SegmentLog;
 use super::content::Fault;
 use super::current::Full;
 use super::gap::{self, Gap, set_aside};
 use super::spares::{is_full, segment_name};
-use crate::storage::folder::{Folder, is_lost};
+use crate::storage::folder::is_lost;
 
-impl<F: Folder> SegmentStorage<F> {
+impl SegmentLog {
     /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
     pub(super) fn replace_holes(&mut self) -> io::Result<()> {
         // A replay needs a state after each gap.
@@ -46,7 +46,7 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Writes a gap again if its file is damaged or missing.
     pub(super) fn verify_gap(&mut self, number: u64) -> io::Result<()> {
-        match Gap::load(&self.folder, "", number, self.owner) {
+        match Gap::load(&*self.folder, "", number, self.owner) {
             Ok(Some(_)) => return Ok(()),
             Err(Fault::System(error)) if !is_lost(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::name(number));
@@ -74,7 +74,7 @@ impl<F: Folder> SegmentStorage<F> {
             highest: self.full[place].highest,
             kept: earlier.map(|(partition, stretch)| (partition, stretch.end)).collect(),
         };
-        gap.save(&self.folder, number, self.owner)?;
+        gap.save(&*self.folder, number, self.owner)?;
         self.full[place] = Full::gap(number, gap.highest);
         Ok(())
     }
@@ -83,7 +83,7 @@ impl<F: Folder> SegmentStorage<F> {
     pub(super) fn discard(&mut self, number: u64) -> io::Result<()> {
         self.forget_segment(number);
         let removed = if self.mover.has_found_damage(number) {
-            set_aside(&self.folder, number)
+            set_aside(&*self.folder, number)
         } else {
             self.folder.remove(&segment_name(number))
         };

@@ -44,6 +44,7 @@
 mod checkpoint;
 mod content;
 mod current;
+mod folder;
 mod format;
 mod founding;
 mod gap;
@@ -53,6 +54,7 @@ mod holes;
 mod index;
 mod logs;
 mod mover;
+mod public;
 mod reading;
 mod record;
 mod recovery;
@@ -74,6 +76,7 @@ use std::sync::{Arc, Mutex};
 
 use self::checkpoint::Checkpoints;
 use self::current::{Current, Full, SegmentCompaction};
+use self::folder::{AnyFolder, File};
 use self::format::{Change, Mark, Record, State};
 use self::heads_cache::HeadsCache;
 use self::index::Index;
@@ -84,7 +87,6 @@ use self::scrub_ahead::ScrubAhead;
 use self::scrub_state::Scrub;
 use self::snapshots::{NamedSnapshots, SharedSnapshots, SnapshotFiles};
 use self::spares::{Preallocator, Spares};
-use super::folder::{Bytes as _, Folder};
 use super::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
 use crate::base::id::PartitionId;
@@ -96,6 +98,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 
 pub(crate) use self::founding::has_unused_store;
+pub use self::public::SegmentStorage;
 pub use self::recovery::Progress;
 pub use self::salvage::Salvage;
 pub use self::sweep::Survey;
@@ -115,20 +118,17 @@ pub(crate) fn is_of_store(name: &str) -> bool {
     NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 
-/// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
-///
-/// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
-/// are separate files.
-pub struct SegmentStorage<F: Folder> {
-    folder: F,
+/// A [`SegmentStorage`] without the type of its directory, so that it is compiled only once.
+struct SegmentLog {
+    folder: Box<dyn AnyFolder>,
     owner: u64,
     salt: u64,
     segment_bytes: u64,
     /// Segments before the current one, oldest first.
     full: VecDeque<Full>,
     spares: Spares,
-    supply: Preallocator<F>,
-    checkpoints: Checkpoints<F>,
+    supply: Preallocator,
+    checkpoints: Checkpoints,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
     compacted_in: u64,
     /// Whether the disk had no room for the last new file.
@@ -137,10 +137,10 @@ pub struct SegmentStorage<F: Folder> {
     awaits_room: bool,
     /// Whether Raft entries may use the margin of the current segment, because the node has started there and rations it.
     is_margin_rationed: bool,
-    current: Current<F>,
+    current: Current,
     state: State,
     recovered: Option<Durable>,
-    snapshots: SnapshotFiles<F>,
+    snapshots: SnapshotFiles,
     named: SharedSnapshots,
     /// Segments that contain each partition's log, and the positions of batches in the segments that were read
     /// last.
@@ -148,9 +148,9 @@ pub struct SegmentStorage<F: Folder> {
     heads_cache: HeadsCache,
     mover: SegmentCompaction,
     scrub: Scrub,
-    scrub_ahead: ScrubAhead<F>,
+    scrub_ahead: ScrubAhead,
     /// Open file of the full segment that was read last, with its number.
-    reader: Option<(u64, F::File)>,
+    reader: Option<(u64, File)>,
     /// Buffer for the next record, kept to reuse its memory.
     buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
@@ -160,77 +160,16 @@ pub struct SegmentStorage<F: Folder> {
     corrected_bits: usize,
 }
 
-impl<F: Folder> SegmentStorage<F> {
-    /// Opens and fully verifies the log in `folder`, or creates one if there is none.
-    ///
-    /// `salt` must be random and differ between starts, so that clients cannot forge valid log records. This reads
-    /// every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
-    /// instead.
-    ///
-    /// # Errors
-    ///
-    /// [`StorageError`] if the log is damaged or unreadable, belongs to another node, or has an unsupported format.
-    pub fn open(folder: F, owner: &Owner, salt: u64) -> Result<SegmentStorage<F>, StorageError> {
-        Self::open_sized(folder, owner, salt, SEGMENT_BYTES)
-    }
-
-    /// Opens the log like [`SegmentStorage::open`], with segments of `segment_bytes`. Small segments are useful in
-    /// tests.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`SegmentStorage::open`].
-    pub fn open_sized(
-        folder: F,
-        owner: &Owner,
-        salt: u64,
-        segment_bytes: u64,
-    ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::open_with(folder, owner, salt, segment_bytes, &Scope::Everything)
-    }
-
-    /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
-    ///
-    /// Calls `report` after each segment that it reads. [`Durable::logs`] then contains
-    /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
-    /// after [`Storage::verify_at_next_start`].
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`SegmentStorage::open`].
-    pub fn resume(
-        folder: F,
-        owner: &Owner,
-        salt: u64,
-        report: impl Fn(Progress),
-    ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
-    }
-
-    /// Opens the log like [`SegmentStorage::resume`], with segments of `segment_bytes`.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`SegmentStorage::open`].
-    pub fn resume_sized(
-        folder: F,
-        owner: &Owner,
-        salt: u64,
-        segment_bytes: u64,
-        report: impl Fn(Progress),
-    ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::open_with(folder, owner, salt, segment_bytes, &Scope::SinceCheckpoint(&report))
-    }
-
-    fn open_with(
-        folder: F,
+impl SegmentLog {
+    fn open(
+        folder: Box<dyn AnyFolder>,
         owner: &Owner,
         salt: u64,
         segment_bytes: u64,
         scope: &Scope<'_>,
-    ) -> Result<SegmentStorage<F>, StorageError> {
+    ) -> Result<SegmentLog, StorageError> {
         let owner = record::owner_hash(owner);
-        let found = recovery::read(&folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let found = recovery::read(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
         let mut replay = found.replay;
         let (logs, mut scrub) = (replay.take_logs(), Scrub::default());
         for segment in replay.damaged_segments() {
@@ -245,7 +184,7 @@ impl<F: Folder> SegmentStorage<F> {
         };
         let State { boot, standing, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
-        let mut storage = SegmentStorage {
+        let mut storage = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
             supply: Preallocator::new(folder.share()),
             checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
@@ -283,21 +222,6 @@ impl<F: Folder> SegmentStorage<F> {
         }
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
-    }
-
-    /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
-    ///
-    /// With a smaller cache, reads of old records scan segments more often.
-    #[must_use]
-    pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
-        self.heads_cache = HeadsCache::new(bytes);
-        self
-    }
-
-    /// Returns the number of flipped bits that were corrected while opening the log. The scrub repairs them on disk.
-    #[must_use]
-    pub fn corrected_bits(&self) -> usize {
-        self.corrected_bits
     }
 
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
@@ -421,8 +345,14 @@ impl<F: Folder> SegmentStorage<F> {
             self.supply.wait();
             self.spares.take(length)
         });
-        let next =
-            Current::start(&self.folder, segment, length, spare, self.current.serial, self.current.checksum)?;
+        let next = Current::start(
+            &*self.folder,
+            segment,
+            length,
+            spare,
+            self.current.serial,
+            self.current.checksum,
+        )?;
         let before = core::mem::replace(&mut self.current, next);
         self.full.push_back(before.fill());
         self.is_margin_rationed = false;
@@ -468,7 +398,7 @@ impl State {
     }
 }
 
-impl<F: Folder> Storage for SegmentStorage<F> {
+impl Storage for SegmentLog {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         // A restore recovers its target, which the caller may have checked before.
         let is_empty = self.state == State::default() && self.index.live_bytes(0).1 == 0;
@@ -520,7 +450,7 @@ impl<F: Folder> Storage for SegmentStorage<F> {
     }
 
     fn verify_at_next_start(&mut self) {
-        if let Err(error) = verification::request(&self.folder, self.state.boot) {
+        if let Err(error) = verification::request(&*self.folder, self.state.boot) {
             tracing::warn!(%error, "cannot request a verification; the next start keeps the damaged records");
         }
     }

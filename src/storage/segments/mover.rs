@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::SegmentStorage;
+use super::SegmentLog;
 use super::current::SegmentCompaction;
 use super::logs::LogWrites;
 use crate::base::id::Offset;
@@ -15,12 +15,11 @@ use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
-use crate::storage::folder::Folder;
 
 /// Number of bytes after which a write batch moves no further batches of records.
 const MOVED_AT_A_TIME: usize = 256 * 1024;
 
-impl<F: Folder> SegmentStorage<F> {
+impl SegmentLog {
     pub(super) fn begin_to_empty(&mut self, segment: u64) {
         // What an earlier scan could not read may be readable now.
         self.heads_cache.remove(segment);

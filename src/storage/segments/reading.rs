@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::SegmentStorage;
+use super::SegmentLog;
 use super::content::read_readable;
 use super::current::Full;
 use super::heads::Heads;
@@ -18,7 +18,6 @@ use crate::base::primitives::to_usize;
 use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
-use crate::storage::folder::Folder;
 
 /// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
 const GAP_BYTES_MAX: usize = 4096;
@@ -28,7 +27,7 @@ const FAILURES_PER_SCAN: u64 = 16;
 /// The batches that were read, or the offsets of records that the disk has lost.
 pub(super) type Outcome = Result<Vec<Batch>, Range<Offset>>;
 
-impl<F: Folder> SegmentStorage<F> {
+impl SegmentLog {
     /// Reads batches, up to the first one that is damaged.
     pub(super) fn read_batches(&mut self, read: &Read) -> io::Result<Outcome> {
         let Some(stretch) = self.index.stretches(read.partition, read.from).next() else {
@@ -110,13 +109,13 @@ impl<F: Folder> SegmentStorage<F> {
         let PayloadLocation { segment, at, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(at)];
         if segment == self.current.segment.number {
-            read_readable(&self.current.file, at, &mut bytes)?;
+            read_readable(&*self.current.file, at, &mut bytes)?;
         } else {
             let file = match self.reader.take() {
                 Some((open, file)) if open == segment => file,
                 Some(_) | None => self.folder.open(&segment_name(segment))?,
             };
-            read_readable(&file, at, &mut bytes)?;
+            read_readable(&*file, at, &mut bytes)?;
             self.reader = Some((segment, file));
         }
         for (wrong, right) in &self.heads(segment)?.corrections {
@@ -135,7 +134,7 @@ impl<F: Folder> SegmentStorage<F> {
 
     fn heads(&mut self, segment: u64) -> io::Result<&Heads> {
         let full = self.segment(segment).unwrap_or_else(|| self.current.fill());
-        self.heads_cache.look(&self.folder, self.owner, &full)
+        self.heads_cache.look(&*self.folder, self.owner, &full)
     }
 
     /// Returns the description of a segment, unless it was released.

@@ -11,6 +11,7 @@ use std::io;
 
 use super::content::{Content, has_record_behind};
 use super::current::{Current, Full};
+use super::folder::{AnyFolder, File};
 use super::format::Record;
 use super::gap::{self, Gap};
 use super::record::{HEADER_BYTES, Segment, record_bytes};
@@ -22,7 +23,6 @@ use crate::base::primitives::to_usize;
 use crate::partition::log::Logs;
 use crate::raft::Entry;
 use crate::storage::StorageError;
-use crate::storage::folder::{Bytes as _, Folder};
 
 /// Progress of reading the segment log at startup.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -42,9 +42,9 @@ pub(super) enum Scope<'a> {
 }
 
 /// Content of a directory with a segment log.
-pub(super) struct RecoveredLog<F: Folder> {
+pub(super) struct RecoveredLog {
     pub(super) spares: Spares,
-    pub(super) current: Current<F>,
+    pub(super) current: Current,
     pub(super) replay: Replay,
     pub(super) corrected_bits: usize,
     /// Damage in records of partitions, with which the node continues.
@@ -52,12 +52,12 @@ pub(super) struct RecoveredLog<F: Folder> {
 }
 
 /// Reads the log in `folder`, or creates one that begins with the segment `first`.
-pub(super) fn read<F: Folder>(
-    folder: &F,
+pub(super) fn read(
+    folder: &dyn AnyFolder,
     first: Segment,
     segment_bytes: u64,
     scope: &Scope<'_>,
-) -> Result<RecoveredLog<F>, StorageError> {
+) -> Result<RecoveredLog, StorageError> {
     let place = folder.place();
     let failed = |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
     let mut names = folder.list().map_err(failed)?;
@@ -133,7 +133,7 @@ fn note_gaps(replay: &mut Replay, names: &[String]) -> bool {
 }
 
 /// Removes requests for a verification, and the segments that a crash has left beside their gaps.
-fn remove_leftovers<F: Folder>(folder: &F, names: &[String], replay: &Replay) -> io::Result<()> {
+fn remove_leftovers(folder: &dyn AnyFolder, names: &[String], replay: &Replay) -> io::Result<()> {
     for request in names.iter().filter(|name| verification::is_request(name)) {
         // A request that stays is void after this boot.
         let _ = folder.remove(request);
@@ -153,14 +153,14 @@ fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
 }
 
 /// Reads segments into a replay.
-struct Reader<'a, F> {
-    folder: &'a F,
+struct Reader<'a> {
+    folder: &'a dyn AnyFolder,
     owner: u64,
     replay: Replay,
     corrected_bits: usize,
 }
 
-impl<F: Folder> Reader<'_, F> {
+impl Reader<'_> {
     /// Begins at the checkpoint, if there is one. It has no entries of Raft: they are read from the segments that have some.
     fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
@@ -297,7 +297,7 @@ fn damaged(place: &str, segment: u64, end: u64) -> StorageError {
 }
 
 /// Writes the last segment from `latest` on again, and syncs it and all file names.
-fn settle<F: Folder>(folder: &F, file: &mut F::File, latest: u64, found: &[u8]) -> io::Result<()> {
+fn settle(folder: &dyn AnyFolder, file: &mut File, latest: u64, found: &[u8]) -> io::Result<()> {
     file.write(latest, &found[to_usize(latest)..])?;
     file.sync()?;
     folder.sync()?;

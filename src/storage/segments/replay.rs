@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Decoded, Fault, first_record};
 use super::current::Full;
+use super::folder::AnyFolder;
 use super::format::{Change, Record, State};
 use super::gap::Gap;
 use super::index::Index;
@@ -25,7 +26,6 @@ use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
 use crate::partition::upkeep::Ranges;
 use crate::raft::Entry;
-use crate::storage::folder::Folder;
 
 /// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
 #[derive(Default, Deserialize, Serialize)]
@@ -72,7 +72,7 @@ pub(super) enum Next {
 
 impl Next {
     /// Reads what follows the segment `number`, if that is valid.
-    pub(super) fn after<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Next> {
+    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Next> {
         match Gap::load(folder, "", number + 1, owner).ok()? {
             Some(gap) => Some(Next::Gap(gap)),
             None => first_record(folder, number + 1, owner).map(|first| Next::Record(Box::new(first))),

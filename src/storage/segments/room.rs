@@ -15,11 +15,10 @@ use std::io;
 use super::index::Index;
 use super::record::record_bytes;
 use super::spares::{Creation, FULL, RESERVE, is_full, segment_name};
-use super::{SegmentStorage, gap};
+use super::{SegmentLog, gap};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;
-use crate::storage::folder::Folder;
 
 /// Number of segments of deleted data that are allowed before anything is moved.
 const SLACK: u64 = 2;
@@ -36,7 +35,7 @@ const CONFIRMATION_BYTES: u64 = 64;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
 const RECORD_BYTES_MAX: usize = 128;
 
-impl<F: Folder> SegmentStorage<F> {
+impl SegmentLog {
     /// Releases old segments that a snapshot replaces and that contain no live batch of a partition.
     ///
     /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
@@ -68,7 +67,7 @@ impl<F: Folder> SegmentStorage<F> {
             } else if first.length > self.segment_bytes {
                 self.folder.remove(&segment_name(first.number))?;
             } else {
-                self.spares.put_aside(&self.folder, first.number, first.length)?;
+                self.spares.put_aside(&*self.folder, first.number, first.length)?;
             }
             released += 1;
         }
@@ -172,7 +171,7 @@ impl<F: Folder> SegmentStorage<F> {
         }
         while self.spares.count() <= kept {
             let (length, segment) = (self.segment_bytes, self.current.segment.number);
-            match self.spares.make(&self.folder, Creation::Now, length, segment) {
+            match self.spares.make(&*self.folder, Creation::Now, length, segment) {
                 Ok(()) => {}
                 Err(error) if is_full(&error) => {
                     self.is_short = true;

@@ -196,7 +196,8 @@ impl<F: Folder> Salvage<F> {
 
 impl<F: Folder> Storage for Salvage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        let files = SnapshotFiles::new(self.folder.share(), SharedSnapshots::default(), Spares::default());
+        let files =
+            SnapshotFiles::new(Box::new(self.folder.share()), SharedSnapshots::default(), Spares::default());
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
         let snapshot =
             snapshot.map(|mark| files.load(&self.prefix, mark.at, &mark.membership)).transpose()?;

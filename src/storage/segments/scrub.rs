@@ -14,7 +14,7 @@
 use core::ops::Range;
 use std::io;
 
-use super::SegmentStorage;
+use super::SegmentLog;
 use super::current::Full;
 use super::heads::Heads;
 use super::heads_cache::scan;
@@ -26,12 +26,11 @@ use crate::node::WriteBatch;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Scrubbed, UpkeepResult};
-use crate::storage::folder::{Bytes as _, Folder};
 
 /// Maximum number of damaged ranges in the result of a step. The next pass finds the others.
 const DAMAGED_MAX: usize = 4096;
 
-impl<F: Folder> SegmentStorage<F> {
+impl SegmentLog {
     /// Verifies the next segment. The error is that of a write.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut found = Scrubbed::default();
@@ -53,7 +52,7 @@ impl<F: Folder> SegmentStorage<F> {
             found.bytes += full.length;
         } else if let Some(full) = segment {
             found.bytes += full.length;
-            match scan(&self.folder, self.owner, &full) {
+            match scan(&*self.folder, self.owner, &full) {
                 Ok(heads) => found.damaged = self.examine(&full, &heads)?,
                 Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
             }

@@ -6,19 +6,19 @@
 use std::sync::mpsc;
 
 use super::current::Full;
+use super::folder::AnyFolder;
 use super::heads::Heads;
 use super::heads_cache::scan;
-use crate::storage::folder::Folder;
 
 /// Runs one such job at a time.
-pub(super) struct ScrubAhead<F: Folder> {
-    folder: F,
+pub(super) struct ScrubAhead {
+    folder: Box<dyn AnyFolder>,
     /// The number of the segment, and a channel that closes when the job has released the directory.
     job: Option<(u64, mpsc::Receiver<bool>)>,
 }
 
-impl<F: Folder> ScrubAhead<F> {
-    pub(super) fn new(folder: F) -> ScrubAhead<F> {
+impl ScrubAhead {
+    pub(super) fn new(folder: Box<dyn AnyFolder>) -> ScrubAhead {
         ScrubAhead { folder, job: None }
     }
 
@@ -31,7 +31,7 @@ impl<F: Folder> ScrubAhead<F> {
         let ((result, job), folder) = (mpsc::channel(), self.folder.share());
         self.job = Some((full.number, job));
         self.folder.run(Box::new(move || {
-            let heads = scan(&folder, owner, &full);
+            let heads = scan(&*folder, owner, &full);
             drop(folder);
             let _ = result.send(heads.is_ok_and(|heads| is_intact(&heads)));
         }));
@@ -58,7 +58,7 @@ fn is_intact(heads: &Heads) -> bool {
 }
 
 /// Releases the directory, so that it can be opened again at once.
-impl<F: Folder> Drop for ScrubAhead<F> {
+impl Drop for ScrubAhead {
     fn drop(&mut self) {
         self.finish();
     }

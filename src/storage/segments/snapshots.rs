@@ -14,11 +14,12 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::folder::AnyFolder;
 use super::spares::{FULL, PIECE_BYTES, Spares, is_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
-use crate::storage::folder::{Bytes as _, Folder, is_lost};
+use crate::storage::folder::is_lost;
 use crate::storage::{SnapshotSaver, StorageError};
 
 /// Length of the header before the state, in bytes.
@@ -32,14 +33,14 @@ const UNFINISHED: &str = "snapshot.new";
 const NO_ROOM: &str = "snapshot.full";
 
 /// Snapshot files of one node.
-pub(super) struct SnapshotFiles<F> {
-    folder: F,
+pub(super) struct SnapshotFiles {
+    folder: Box<dyn AnyFolder>,
     named: SharedSnapshots,
     spares: Spares,
 }
 
-impl<F: Folder> SnapshotFiles<F> {
-    pub(super) fn new(folder: F, named: SharedSnapshots, spares: Spares) -> SnapshotFiles<F> {
+impl SnapshotFiles {
+    pub(super) fn new(folder: Box<dyn AnyFolder>, named: SharedSnapshots, spares: Spares) -> SnapshotFiles {
         SnapshotFiles { folder, named, spares }
     }
 
@@ -149,7 +150,7 @@ impl<F: Folder> SnapshotFiles<F> {
             };
             // Only a snapshot allows deleted data to be released, so it is more important than the next
             // segments.
-            if !self.spares.give_up_one(&self.folder).map_err(|error| self.failed(&error))? {
+            if !self.spares.give_up_one(&*self.folder).map_err(|error| self.failed(&error))? {
                 // The space of the unfinished file is free again, so there is room for an empty one.
                 self.remove_others("snapshot").map_err(|error| self.failed(&error))?;
                 lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
@@ -199,7 +200,7 @@ impl<F: Folder> SnapshotFiles<F> {
     }
 }
 
-impl<F: Folder> SnapshotSaver for SnapshotFiles<F> {
+impl SnapshotSaver for SnapshotFiles {
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         SnapshotFiles::save(self, snapshot)
     }

@@ -7,8 +7,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
+use super::folder::{AnyFolder, File};
 use crate::base::primitives::{lock, to_u64, to_usize};
-use crate::storage::folder::{Bytes as _, Folder};
 
 /// Number of spare files that are reserved for data other than records of partitions.
 pub(super) const RESERVE: usize = 2;
@@ -80,7 +80,7 @@ impl Pool {
 
 impl Spares {
     /// Finds the spare files among `names`.
-    pub(super) fn find<F: Folder>(folder: &F, names: &[String]) -> io::Result<Spares> {
+    pub(super) fn find(folder: &dyn AnyFolder, names: &[String]) -> io::Result<Spares> {
         let spare = |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
         let found = names.iter().filter(|name| name.starts_with("spare-")).map(spare);
         let pool = Pool { files: found.collect::<io::Result<_>>()?, ..Pool::default() };
@@ -111,9 +111,9 @@ impl Spares {
 
     /// Creates a spare file of zeros. `after` is the number of the current segment, which makes the name
     /// unique.
-    pub(super) fn make<F: Folder>(
+    pub(super) fn make(
         &self,
-        folder: &F,
+        folder: &dyn AnyFolder,
         creation: Creation,
         length: u64,
         after: u64,
@@ -133,7 +133,7 @@ impl Spares {
     }
 
     /// Keeps the file of a released segment as a spare, or removes it if there are enough.
-    pub(super) fn put_aside<F: Folder>(&self, folder: &F, segment: u64, length: u64) -> io::Result<()> {
+    pub(super) fn put_aside(&self, folder: &dyn AnyFolder, segment: u64, length: u64) -> io::Result<()> {
         let mut pool = self.lock();
         let name = segment_name(segment);
         if pool.is_full() {
@@ -146,7 +146,7 @@ impl Spares {
     }
 
     /// Removes a spare file to make room for something else. Returns whether there was one.
-    pub(super) fn give_up_one<F: Folder>(&self, folder: &F) -> io::Result<bool> {
+    pub(super) fn give_up_one(&self, folder: &dyn AnyFolder) -> io::Result<bool> {
         let mut pool = self.lock();
         let Some(spare) = pool.files.pop() else { return Ok(false) };
         // Until the file is removed, no other one may be given its name.
@@ -160,16 +160,16 @@ impl Spares {
 /// Creates spare files in advance, while batches are written to the current segment.
 ///
 /// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
-pub(super) struct Preallocator<F: Folder> {
-    folder: F,
+pub(super) struct Preallocator {
+    folder: Box<dyn AnyFolder>,
     /// Closes when the running job has ended and has released the directory.
     job: Option<mpsc::Receiver<()>>,
     /// Number of the last segment for which a job was started.
     segment: u64,
 }
 
-impl<F: Folder> Preallocator<F> {
-    pub(super) fn new(folder: F) -> Preallocator<F> {
+impl Preallocator {
+    pub(super) fn new(folder: Box<dyn AnyFolder>) -> Preallocator {
         Preallocator { folder, job: None, segment: 0 }
     }
 
@@ -190,7 +190,7 @@ impl<F: Folder> Preallocator<F> {
         self.job = Some(ended);
         self.folder.run(Box::new(move || {
             while spares.count() <= kept {
-                if let Err(error) = spares.make(&own, Creation::InAdvance, length, segment) {
+                if let Err(error) = spares.make(&*own, Creation::InAdvance, length, segment) {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
                     break;
@@ -211,7 +211,7 @@ impl<F: Folder> Preallocator<F> {
 }
 
 /// Releases the directory, so that it can be opened again at once.
-impl<F: Folder> Drop for Preallocator<F> {
+impl Drop for Preallocator {
     fn drop(&mut self) {
         self.wait();
     }
@@ -220,11 +220,11 @@ impl<F: Folder> Drop for Preallocator<F> {
 /// Creates a file of zeros, and returns it with its temporary name, which is not durable yet.
 ///
 /// If the disk is full, the file is removed again.
-pub(super) fn make_zeros<F: Folder>(
-    folder: &F,
+pub(super) fn make_zeros(
+    folder: &dyn AnyFolder,
     creation: Creation,
     length: u64,
-) -> io::Result<(F::File, &'static str)> {
+) -> io::Result<(File, &'static str)> {
     let made = fill(folder, creation, length);
     if made.as_ref().is_err_and(is_full) {
         // A file can be removed from a disk that is only full. If this fails, there is another problem.
@@ -236,7 +236,7 @@ pub(super) fn make_zeros<F: Folder>(
     Ok((made?, creation.name()))
 }
 
-fn fill<F: Folder>(folder: &F, creation: Creation, length: u64) -> io::Result<F::File> {
+fn fill(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut file = folder.create(creation.name())?;
     let (mut written, mut unsynced) = (0, 0);

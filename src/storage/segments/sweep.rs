@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::SegmentStorage;
+use super::SegmentLog;
 use super::content::{Content, Fault};
 use super::current::Full;
 use super::heads::Heads;
@@ -22,7 +22,6 @@ use crate::base::time::WallSeconds;
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::storage::StorageError;
-use crate::storage::folder::{Folder, failed};
 
 /// The result of reading a whole segment log: see [`SegmentStorage::survey`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -46,15 +45,8 @@ struct Loaded {
 
 type Visit<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 
-impl<F: Folder> SegmentStorage<F> {
-    /// Reads every segment, verifies every checksum, and measures the partition logs.
-    ///
-    /// Unlike [`SegmentStorage::open`], this needs no memory for each batch.
-    ///
-    /// # Errors
-    ///
-    /// [`StorageError::Damaged`] for the first damage, even if it is in deleted data.
-    pub fn survey(&self) -> Result<Survey, StorageError> {
+impl SegmentLog {
+    pub(super) fn survey(&self) -> Result<Survey, StorageError> {
         let (mut survey, mut waiting) = (Survey::default(), SortedMap::<u64, Vec<_>>::new());
         for partition in self.index.partitions() {
             for stretch in self.index.stretches(partition, Offset::default()) {
@@ -113,9 +105,9 @@ impl<F: Folder> SegmentStorage<F> {
 
     fn load(&self, full: &Full) -> Result<Loaded, StorageError> {
         let (name, place) = (segment_name(full.number), self.folder.place());
-        let mut content = match Content::load_readable(&self.folder, &name, full.number, self.owner) {
+        let mut content = match Content::load_readable(&*self.folder, &name, full.number, self.owner) {
             Ok(content) => content,
-            Err(Fault::System(error)) => return Err(failed(&self.folder, &error)),
+            Err(Fault::System(error)) => return Err(self.failed(&error)),
             Err(fault @ (Fault::Owner | Fault::Header(_) | Fault::Body(_))) => {
                 return Ok(Loaded { damage: Some(fault.at(&place, full.number)), ..Loaded::default() });
             }

@@ -6,8 +6,8 @@
 
 use std::io;
 
+use super::folder::AnyFolder;
 use crate::base::id::BootId;
-use crate::storage::folder::{Bytes as _, Folder};
 
 const PREFIX: &str = "verify-";
 
@@ -23,7 +23,7 @@ pub(super) fn is_request(file: &str) -> bool {
 }
 
 /// Makes a request durable.
-pub(super) fn request<F: Folder>(folder: &F, boot: BootId) -> io::Result<()> {
+pub(super) fn request(folder: &dyn AnyFolder, boot: BootId) -> io::Result<()> {
     folder.create(&name(boot))?.sync()?;
     folder.sync()
 }

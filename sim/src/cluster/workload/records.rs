@@ -86,8 +86,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let order = LastCommitted::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
-            let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
-            let producer = producers.entry(topic.clone()).or_insert_with(|| open(&topic));
+            let open = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
+            let producer = producers.entry(topic.clone()).or_insert_with(open);
             let is_spread = actor.one_in(4);
             for _ in 0..=actor.below(4) {
                 sent += 1;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::application::access::Permissions;
-use crate::application::state_machine::{DatabaseReader, Frozen, QueryContext, StateMachine, catch_panic};
+use crate::application::state_machine::{DatabaseReader, Frozen, QueryContext, catch_panic};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
@@ -15,14 +15,14 @@ use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::{Backlog, Query, ReadRequest};
-use crate::node::{Event, Node, Rejection, Reply};
+use crate::node::{Core, Event, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
 const ANSWERS_AT_ONCE: usize = 64;
 /// Number of bytes in these answers after which no other one is made at the same time.
 const BYTES_AT_ONCE: usize = 64 * 1024;
 
-impl<S: StateMachine> Node<S> {
+impl Core<'_> {
     pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
         if self.state.verdict.is_outvoted(&self.cx) && matches!(query, ReadRequest::State(..)) {
             return self.cx.refuse_request(id, Rejection::Unconfirmed);

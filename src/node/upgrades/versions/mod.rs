@@ -132,7 +132,7 @@ impl BinaryVersions {
     /// Hashes the state with which this node would found a cluster.
     pub(in crate::node) fn note_initial_state(
         &mut self,
-        machine: &impl StateMachine,
+        machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
         let state = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
         self.initial = Some(xxh3_64(&state.map_err(|error| StartError::InitialState(error.0))?));

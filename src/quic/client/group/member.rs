@@ -16,6 +16,7 @@ use crate::quic::client::Client;
 use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
+use crate::quic::task::boxed;
 
 /// Pause after a failure, and between two looks at the number of partitions.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -154,20 +155,22 @@ impl Session<'_> {
         let (shared, session) = (self.shared, self.lease.session().releasing());
         match output {
             GroupOutput::Scan(scan) => {
-                self.tasks.spawn(async move { session.client().scan(scan).await.map(GroupInput::Scanned) });
+                self.tasks
+                    .spawn(boxed(async move { session.client().scan(scan).await.map(GroupInput::Scanned) }));
             }
             GroupOutput::Transact(changes) => {
-                self.tasks.spawn(async move { session.execute(&changes).await.map(GroupInput::Transacted) });
+                self.tasks
+                    .spawn(boxed(async move { session.execute(&changes).await.map(GroupInput::Transacted) }));
             }
             GroupOutput::Watch(range, after) => {
-                self.tasks.spawn(async move {
+                self.tasks.spawn(boxed(async move {
                     Ok(watch(session.client(), WatchPosition::new(range, after)).await)
-                });
+                }));
             }
             GroupOutput::Start { number, token, position } => {
                 let (continues, memory) = (Arc::default(), self.memory.clone());
                 let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
-                let task = self.tasks.spawn(reader.run(position, Arc::clone(&continues)));
+                let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&continues))));
                 self.readers.insert(number, (task, continues));
                 shared.news.send(GroupEvent::Gained(number));
             }

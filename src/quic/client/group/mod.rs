@@ -29,6 +29,7 @@ use crate::client::{
     ClientError, Discontinuity, Group, GroupInput, GroupRecords, GroupSettings, PartitionError,
     RecordPosition,
 };
+use crate::quic::task::spawn;
 
 pub use self::options::GroupOptions;
 
@@ -326,7 +327,7 @@ impl GroupConsumer {
         let (wakes_task, wakes_program) = Default::default();
         let news = Events::new();
         let shared = Arc::new(Shared { positions, options, state, wakes_task, wakes_program, news });
-        let task = tokio::spawn(member::run(Arc::clone(&shared))).abort_handle();
+        let task = spawn(member::run(Arc::clone(&shared))).abort_handle();
         Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
     }
 

@@ -45,6 +45,7 @@ use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode, planning};
 use crate::quic::Client;
 use crate::quic::signal::Signal;
+use crate::quic::task::spawn;
 
 pub use self::follower::MetadataEvent;
 
@@ -248,7 +249,7 @@ impl PartitionManager {
         let news = Arc::new(Events::new());
         let updates =
             Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
-        let follower = tokio::spawn(updates.clone().run());
+        let follower = spawn(updates.clone().run());
         let exchanges = Exchanges::new(client.clone());
         let (refreshed, budget, decoders) = Default::default();
         Ok(PartitionManager {

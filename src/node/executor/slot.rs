@@ -1,0 +1,178 @@
+//! The only part of a node that knows the type of its state machine.
+//!
+//! It moves the state machine into a job, and brings it back whether the job runs, panics or is dropped.
+
+use core::cell::OnceCell;
+use std::sync::{Arc, Condvar, Mutex};
+
+use super::task::{ExecutorTask, Results};
+use crate::application::state_machine::{Replay, StateMachine};
+use crate::base::primitives::{lock, unpoisoned};
+use crate::node::context::work::Work;
+use crate::node::protocol::job::JobResult;
+
+/// A [`TypedSlot`] without its type.
+pub(in crate::node) trait Slot {
+    /// Returns the state machine. If it is lent, this waits for the end of the job.
+    fn get(&self) -> &dyn StateMachine;
+
+    fn get_mut(&mut self) -> &mut dyn StateMachine;
+
+    /// Returns the recorded results during a replay, without waiting.
+    fn replay(&self) -> Option<&dyn Replay>;
+
+    fn allows_lending(&self) -> bool;
+
+    /// Moves the state machine into the work that carries out a task.
+    fn lend(&mut self, task: ExecutorTask) -> Option<Work>;
+
+    /// Takes the state machine back from that work, and returns the results.
+    fn take_back(&mut self) -> Results;
+
+    /// Returns the work that drops the state machine after `others`, if that is allowed.
+    #[cfg(feature = "driver-core")]
+    fn release(&mut self, others: Box<dyn Send>) -> Option<Work>;
+}
+
+/// Owns a state machine, which may be lent to a job.
+pub(in crate::node) struct TypedSlot<S> {
+    /// Empty while the state machine is lent.
+    machine: OnceCell<S>,
+    return_slot: Arc<ReturnSlot<S>>,
+    lend: Option<Lend<S>>,
+    release: Option<Release<S>>,
+}
+
+impl<S> TypedSlot<S> {
+    pub(in crate::node) fn new(machine: S) -> TypedSlot<S> {
+        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend: None, release: None }
+    }
+
+    /// Like [`Slot::get`], with the type.
+    pub(in crate::node) fn machine(&self) -> &S {
+        self.machine.get_or_init(|| self.return_slot.take_machine())
+    }
+}
+
+impl<S: StateMachine + Send + 'static> TypedSlot<S> {
+    pub(in crate::node) fn allow_release(&mut self) {
+        self.release = Some(release);
+    }
+
+    pub(in crate::node) fn allow_lending(&mut self) {
+        self.lend = Some(lend);
+    }
+}
+
+impl<S: StateMachine> Slot for TypedSlot<S> {
+    fn get(&self) -> &dyn StateMachine {
+        self.machine()
+    }
+
+    fn get_mut(&mut self) -> &mut dyn StateMachine {
+        self.machine();
+        self.machine.get_mut().expect("it has just been taken back")
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        self.machine.get()?.replay()
+    }
+
+    fn allows_lending(&self) -> bool {
+        self.lend.is_some()
+    }
+
+    fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
+        let lend = self.lend?;
+        Some(lend(self.machine.take()?, Arc::clone(&self.return_slot), task))
+    }
+
+    fn take_back(&mut self) -> Results {
+        self.machine();
+        self.return_slot.take_results()
+    }
+
+    #[cfg(feature = "driver-core")]
+    fn release(&mut self, others: Box<dyn Send>) -> Option<Work> {
+        let release = self.release.take()?;
+        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), others))
+    }
+}
+
+/// The place to which a job returns the state machine.
+struct ReturnSlot<S> {
+    returned: Mutex<(Option<S>, Results)>,
+    is_filled: Condvar,
+}
+
+impl<S> Default for ReturnSlot<S> {
+    fn default() -> ReturnSlot<S> {
+        ReturnSlot { returned: Mutex::new((None, Results::default())), is_filled: Condvar::new() }
+    }
+}
+
+impl<S> ReturnSlot<S> {
+    /// Takes the state machine, as soon as its job has returned it.
+    fn take_machine(&self) -> S {
+        let mut returned = lock(&self.returned);
+        loop {
+            if let Some(machine) = returned.0.take() {
+                return machine;
+            }
+            returned = unpoisoned(self.is_filled.wait(returned));
+        }
+    }
+
+    fn take_results(&self) -> Results {
+        core::mem::take(&mut lock(&self.returned).1)
+    }
+}
+
+/// A state machine outside its node. It returns to its slot when this is dropped.
+struct Loan<S> {
+    machine: Option<S>,
+    results: Results,
+    return_slot: Arc<ReturnSlot<S>>,
+}
+
+impl<S> Drop for Loan<S> {
+    fn drop(&mut self) {
+        let returned = (self.machine.take(), core::mem::take(&mut self.results));
+        *lock(&self.return_slot.returned) = returned;
+        self.return_slot.is_filled.notify_one();
+    }
+}
+
+/// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
+type Lend<S> = fn(S, Arc<ReturnSlot<S>>, ExecutorTask) -> Work;
+
+/// Returns the work that carries out a task with a state machine.
+fn lend<S: StateMachine + Send + 'static>(
+    machine: S,
+    return_slot: Arc<ReturnSlot<S>>,
+    task: ExecutorTask,
+) -> Work {
+    let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
+    Work::with_state_machine(JobResult::Executed { count: 1 }, move |continues| {
+        let mut loan = loan;
+        let count =
+            loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, continues));
+        JobResult::Executed { count }
+    })
+}
+
+/// The type of [`release`].
+type Release<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
+
+/// Returns the work that drops a state machine after `others`. If a job still has it, the later of the two drops it.
+fn release<S: Send + 'static>(
+    machine: Option<S>,
+    return_slot: Arc<ReturnSlot<S>>,
+    others: Box<dyn Send>,
+) -> Work {
+    let done = JobResult::Executed { count: 0 };
+    Work::with_state_machine(done.clone(), move |_| {
+        drop((others, return_slot, machine));
+        done
+    })
+}

@@ -1,0 +1,123 @@
+//! Builds the parts of a node, and recovers them from its durable state.
+
+use crate::application::state_machine::StateMachine;
+use crate::base::id::BootId;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::formation::{self, Formation, Founding};
+use crate::node::context::Context;
+use crate::node::parts::state::State;
+use crate::node::{Config, Core, Durable, StartError, recovery, upgrades};
+use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
+
+/// Checks the configuration and the durable state, and builds the parts. [`Core::recover`] follows.
+pub(in crate::node) fn parts(
+    founding: Founding,
+    config: Config,
+    seed: Seed,
+    durable: &Durable,
+    state_machine: &dyn StateMachine,
+    now: Instant,
+) -> Result<(Context, State), StartError> {
+    let config = config.checked()?;
+    if let Some(gossip) = &config.gossip {
+        gossip.plan(config.id, durable.boot, Vec::new()).validate()?;
+    }
+    let boot = boot_after(durable, seed);
+    if durable.standing == formation::FormationState::Removed {
+        return Err(StartError::Removed);
+    }
+    if let Some(superseded) = durable.superseded() {
+        return Err(superseded.into());
+    }
+    let formation = start_formation(&config, founding, durable.standing.clone(), seed, now)?;
+    let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
+    let database = state_machine.stored().map(|stored| stored.handle().clone());
+    database.as_ref().map_or(Ok(()), |database| database.check_directory())?;
+    if formation.is_founding() && !config.peers.is_empty() {
+        state.binary_versions.note_initial_state(state_machine)?;
+    }
+    let mut cx = Context::start(config, seed, boot, formation, now);
+    cx.is_on_disk = database.is_some();
+    cx.jobs.database = database;
+    cx.applied_bytes = durable.logs.room().awaiting_snapshot;
+    Ok((cx, state))
+}
+
+impl Core<'_> {
+    /// Restores the snapshot of a member and starts its Raft, and checks the database of any node.
+    pub(in crate::node) fn recover(&mut self, durable: Durable) -> Result<(), StartError> {
+        let is_alone = Core::is_only_voter(&self.cx.config, &durable);
+        if durable.standing == formation::FormationState::Damaged {
+            self.cx.gate.begin_with(formation::FormationState::Damaged);
+        }
+        if durable.standing.cluster().is_some() {
+            let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
+            let (hard_state, entries) = (durable.hard_state, durable.entries);
+            // A cluster that has never had a leader is still new.
+            self.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(self.cx.now);
+            let found = Recovered { snapshot, hard_state, entries };
+            let found = recovery::complete(
+                &mut self.cx,
+                self.host.get_mut(),
+                &self.state.binary_versions.own,
+                found,
+            )?;
+            self.resume(found.snapshot.clone())?;
+            if let Some(outdated) = upgrades::features::outdated(&self.cx) {
+                return Err(outdated.into());
+            }
+            self.start_raft(found)?;
+            let raft = self.cx.raft.as_mut().expect("Raft has just started");
+            raft.keep_earlier_promises();
+        }
+        self.check_database(is_alone)?;
+        self.read_first_deadline()?;
+        self.state.join.update_links_and_announcements(&mut self.cx);
+        Ok(())
+    }
+
+    pub(super) fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
+        self.host.forget_initial_state();
+        self.cx.access.read(&recovered.entries);
+        self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
+        let Context { config, boot, seed, now, raft, is_offloaded, .. } = &mut self.cx;
+        let raft =
+            raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
+        if *is_offloaded {
+            raft.let_caller_read();
+        }
+        self.state.each(|part| part.handle_raft_started(&mut self.cx));
+        Ok(())
+    }
+}
+
+fn start_formation(
+    config: &Config,
+    founding: Founding,
+    standing: formation::FormationState,
+    seed: Seed,
+    now: Instant,
+) -> Result<Formation, StartError> {
+    let is_used = founding == Founding::Never && standing.is_founding();
+    let standing = if is_used { formation::FormationState::Fresh } else { standing };
+    let (address, peers) = (config.address.clone(), config.peers.clone());
+    if founding != Founding::Unrestricted && standing == formation::FormationState::Fresh && peers.is_empty()
+    {
+        return Err(StartError::NoFoundingRecord);
+    }
+    let formation = Formation::start(config.id, address, peers, standing, seed, now).restricted_to(founding);
+    let cache_time = config.limits.address_cache_time;
+    let formation = if cache_time.is_zero() { formation } else { formation.proving_address(cache_time) };
+    Ok(formation.listening_for(config.limits.founding_delay))
+}
+
+/// Returns the boot number of this start. A node that has lost its boot numbers draws one that no earlier start can
+/// have used, because boot numbers identify its reads and calls for ever.
+fn boot_after(durable: &Durable, seed: Seed) -> BootId {
+    let is_damaged = durable.standing == formation::FormationState::Damaged;
+    if is_damaged && durable.boot == BootId::default() {
+        return BootId::new((seed.stream("boot after damage", 0).draw() >> 2) | (1 << 61));
+    }
+    durable.boot.next()
+}

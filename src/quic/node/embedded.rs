@@ -1,0 +1,91 @@
+//! The application's part of a node: its state machine, its observer and its clock.
+//!
+//! Generic and `async` functions are compiled in the crate that uses them. So each public function that starts a node
+//! erases these types first, and the rest of the start is compiled once, in this library.
+
+use super::expiry_gauge::ExpiryGauge;
+use super::lineage_notifier::LineageNotifier;
+use super::reachability::Tracker;
+use super::settings::NodeSettings;
+use crate::application::state_machine::StateMachine;
+use crate::base::rng::Seed;
+use crate::base::time::{Instant, WallSeconds};
+use crate::driver::observed::{Observed, ObservedNode};
+use crate::driver::recorder::Recorder;
+use crate::driver::{Clock, Meter, Observer, Watcher};
+use crate::node::{Durable, Node, StartError};
+
+/// A pair of a state machine and an observer.
+pub(crate) trait Embedded: Send {
+    fn state_machine(&self) -> &dyn StateMachine;
+
+    fn start(
+        self: Box<Self>,
+        settings: &NodeSettings,
+        seed: Seed,
+        durable: Durable,
+        now: Instant,
+    ) -> Result<Started, StartError>;
+}
+
+/// A node that still lacks the library's observers, some of which need its transport.
+type Started = Box<dyn FnOnce(Observers) -> Box<dyn ObservedNode + Send>>;
+
+/// The library's observers of a node.
+pub(crate) struct Observers {
+    pub(super) recorder: Option<Recorder>,
+    pub(super) expiry: ExpiryGauge,
+    pub(super) watcher: Watcher,
+    pub(super) of_owner: Option<OwnerObservers>,
+}
+
+/// The observers that only a [`RaftNode`](crate::RaftNode) has.
+pub(super) type OwnerObservers = (Meter, (Tracker, LineageNotifier));
+
+impl<S, O> Embedded for (S, O)
+where
+    S: StateMachine + Send + 'static,
+    O: Observer<S> + Send + 'static,
+{
+    fn state_machine(&self) -> &dyn StateMachine {
+        &self.0
+    }
+
+    fn start(
+        self: Box<Self>,
+        settings: &NodeSettings,
+        seed: Seed,
+        durable: Durable,
+        now: Instant,
+    ) -> Result<Started, StartError> {
+        let (state_machine, observer) = *self;
+        let mut node =
+            Node::start_with(settings.founding, settings.config.clone(), seed, durable, state_machine, now)?;
+        node.offload();
+        node.set_priority(settings.priority);
+        node.set_first_election(settings.first_election);
+        if let Some(rate) = settings.scrub_rate {
+            node.set_scrub_rate(rate);
+        }
+        Ok(Box::new(|Observers { recorder, expiry, watcher, of_owner }| {
+            Box::new(Observed::new(node, ((recorder, expiry), (watcher, (observer, of_owner)))))
+        }))
+    }
+}
+
+/// A clock of any type.
+pub(super) struct BoxedClock(pub(super) Box<dyn Clock + Send>);
+
+impl Clock for BoxedClock {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
+        self.0.wake_at(instant)
+    }
+
+    fn wall(&self) -> WallSeconds {
+        self.0.wall()
+    }
+}

@@ -1,0 +1,15 @@
+//! Spawns tasks without their types. For each type of future, tokio instantiates about a hundred functions.
+//!
+//! A box costs one allocation, so a task that is spawned for each request keeps its type.
+
+use tokio::task::JoinHandle;
+
+use super::BoxFuture;
+
+pub(crate) fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<T> {
+    Box::pin(task)
+}
+
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(boxed(task))
+}

@@ -1,0 +1,172 @@
+//! The public type of the segment log, which only forwards to it.
+
+use core::marker::PhantomData;
+use core::panic::AssertUnwindSafe;
+
+use super::heads_cache::HeadsCache;
+use super::recovery::{Progress, Scope};
+use super::sweep::Survey;
+use super::{SEGMENT_BYTES, SegmentLog};
+use crate::base::id::PartitionId;
+use crate::node::{Durable, WriteBatch};
+use crate::partition::log::{Logs, Read};
+use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::Snapshot;
+use crate::storage::folder::Folder;
+use crate::storage::{Owner, SnapshotSaver, Storage, StorageError};
+
+/// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
+///
+/// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
+/// are separate files.
+pub struct SegmentStorage<F: Folder> {
+    pub(super) log: AssertUnwindSafe<SegmentLog>,
+    /// The types behind the trait objects of the log, which decide whether it is unwind safe.
+    types: PhantomData<(F, F::File)>,
+}
+
+impl<F: Folder> SegmentStorage<F> {
+    /// Opens and fully verifies the log in `folder`, or creates one if there is none.
+    ///
+    /// `salt` must be random and differ between starts, so that clients cannot forge valid log records. This reads
+    /// every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
+    /// instead.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError`] if the log is damaged or unreadable, belongs to another node, or has an unsupported format.
+    pub fn open(folder: F, owner: &Owner, salt: u64) -> Result<SegmentStorage<F>, StorageError> {
+        Self::open_sized(folder, owner, salt, SEGMENT_BYTES)
+    }
+
+    /// Opens the log like [`SegmentStorage::open`], with segments of `segment_bytes`. Small segments are useful in
+    /// tests.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn open_sized(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        SegmentLog::open(Box::new(folder), owner, salt, segment_bytes, &Scope::Everything).map(Self::new)
+    }
+
+    /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
+    ///
+    /// Calls `report` after each segment that it reads. [`Durable::logs`] then contains
+    /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
+    /// after [`Storage::verify_at_next_start`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn resume(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
+    }
+
+    /// Opens the log like [`SegmentStorage::resume`], with segments of `segment_bytes`.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn resume_sized(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        SegmentLog::open(Box::new(folder), owner, salt, segment_bytes, &Scope::SinceCheckpoint(&report))
+            .map(Self::new)
+    }
+
+    /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
+    ///
+    /// With a smaller cache, reads of old records scan segments more often.
+    #[must_use]
+    pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
+        self.log.heads_cache = HeadsCache::new(bytes);
+        self
+    }
+
+    /// Returns the number of flipped bits that were corrected while opening the log. The scrub repairs them on disk.
+    #[must_use]
+    pub fn corrected_bits(&self) -> usize {
+        self.log.corrected_bits
+    }
+
+    /// Reads every segment, verifies every checksum, and measures the partition logs.
+    ///
+    /// Unlike [`SegmentStorage::open`], this needs no memory for each batch.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::Damaged`] for the first damage, even if it is in deleted data.
+    pub fn survey(&self) -> Result<Survey, StorageError> {
+        self.log.survey()
+    }
+
+    fn new(log: SegmentLog) -> SegmentStorage<F> {
+        SegmentStorage { log: AssertUnwindSafe(log), types: PhantomData }
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl<F: Folder> Storage for SegmentStorage<F> {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        self.log.recover()
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.log.write(batch)
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        self.log.read(read)
+    }
+
+    fn read_all(
+        &mut self,
+        logs: &Logs<()>,
+        visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
+    ) -> Result<(), StorageError> {
+        self.log.read_all(logs, visit)
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        self.log.upkeep(task)
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.log.regains_room()
+    }
+
+    fn verify_at_next_start(&mut self) {
+        self.log.verify_at_next_start();
+    }
+
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.log.save(snapshot)
+    }
+
+    fn tidy(&mut self) -> Result<bool, StorageError> {
+        self.log.tidy()
+    }
+
+    fn finish(&mut self) -> Result<(), StorageError> {
+        self.log.finish()
+    }
+
+    fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
+        self.log.detach_saver()
+    }
+}
