@@ -5,25 +5,37 @@
 //! ([`rivven_cluster::rng::Stream::behind`]), so that changing one byte changes one decision.
 //! `src/guide/fuzzing.md` explains how to run the targets.
 
+#[cfg(feature = "storage")]
 mod backup;
+#[cfg(feature = "storage")]
 mod checkpoint;
+#[cfg(feature = "config")]
 mod config;
+#[cfg(feature = "quic")]
 mod join;
+#[cfg(feature = "worlds")]
 mod metadata;
+#[cfg(feature = "worlds")]
 mod node;
+#[cfg(feature = "worlds")]
 mod planner;
 mod position;
+#[cfg(feature = "worlds")]
 mod raft;
+#[cfg(feature = "worlds")]
 mod storage;
+#[cfg(feature = "quic")]
 mod token;
 mod typed;
 mod wire;
+#[cfg(feature = "worlds")]
 mod worlds;
 
 /// The name and body of a target. The body panics if it finds a bug, and otherwise returns a measure of its progress.
 pub type Target = (&'static str, fn(&[u8]) -> usize);
 
 /// All targets.
+#[cfg(feature = "all")]
 pub const TARGETS: [Target; 16] = [
     ("backup", backup),
     ("checkpoint", checkpoint),
@@ -43,17 +55,19 @@ pub const TARGETS: [Target; 16] = [
     ("wire", wire),
 ];
 
-pub use self::backup::backup;
-pub use self::checkpoint::checkpoint;
+#[cfg(feature = "config")]
 pub use self::config::config;
-pub use self::join::join;
-pub use self::metadata::metadata;
-pub use self::node::node;
-pub use self::planner::planner;
-pub use self::position::position;
-pub use self::raft::raft;
-pub use self::storage::storage;
-pub use self::token::token;
-pub use self::typed::typed;
-pub use self::wire::wire;
-pub use self::worlds::{cluster, replica, swim};
+#[cfg(feature = "storage")]
+pub use self::{backup::backup, checkpoint::checkpoint};
+#[cfg(feature = "quic")]
+pub use self::{join::join, token::token};
+#[cfg(feature = "worlds")]
+pub use self::{
+    metadata::metadata,
+    node::node,
+    planner::planner,
+    raft::raft,
+    storage::storage,
+    worlds::{cluster, replica, swim},
+};
+pub use self::{position::position, typed::typed, wire::wire};

@@ -10,8 +10,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{Context, RestoreError, Rules, StateMachine};
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::workload::app::{Application, Call, Ticket};
-use rivven_sim::world::Options;
-use rivven_sim::world::pure::World;
+use rivven_sim::world::{Options, pure};
 
 /// Balances of the accounts. A transfer never makes one negative.
 struct Bank {
@@ -123,7 +122,7 @@ impl Application for Transfers {
 fn main() {
     for seed in 1..=3 {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
-        let report = World::new(scenario, Transfers, Options::default()).run();
+        let report = pure::run(scenario, Transfers, Options::default());
         assert_eq!(report.violation, None, "seed {seed}");
         let counts = report.history.counts();
         assert!(counts.done > 100);

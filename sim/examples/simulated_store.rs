@@ -16,8 +16,7 @@ use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::storage::block_device::Device;
 use rivven_sim::storage::database_suite::DatabaseRig;
 use rivven_sim::workload::app::{Application, Call, Ticket};
-use rivven_sim::world::Options;
-use rivven_sim::world::pure::World;
+use rivven_sim::world::{Options, pure};
 
 use self::store::{Command, Store};
 
@@ -105,7 +104,7 @@ impl Database for Split {
 
 fn simulate(seeds: u64, app: &Counters) -> Result<(), String> {
     for seed in 1..=seeds {
-        let report = World::new(Scenario::draw(seed, WorldKind::Pure), app.clone(), Options::default()).run();
+        let report = pure::run(Scenario::draw(seed, WorldKind::Pure), app.clone(), Options::default());
         report.violation.map_or(Ok(()), |violation| Err(format!("seed {seed}: {violation}")))?;
         println!("seed {seed}: {} calls in {:?}", report.history.counts().done, report.simulated);
     }

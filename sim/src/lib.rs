@@ -13,14 +13,15 @@
 //!
 //! # Parts and Cargo features
 //!
-//! Each part imports only the ones above it.
+//! Enable only the feature of the part that you use. `application` includes the two before it, and each later one all others.
 //!
 //! | Part | Simulates | Feature |
 //! |---|---|---|
 //! | [`kit`] | any sans-IO protocol | none |
 //! | [`kit::quic`] | any program that uses quinn | `quic` |
+//! | [`storage`], without redb and the database suite | disks | `storage` |
+//! | [`application`] | any program that embeds a node | `application` |
 //! | [`cluster`] | complete rivven clusters | `cluster` |
-//! | [`application`] | any program that embeds a node | `cluster` |
 //! | [`components`] | single components of a node, in small and fast worlds | `cluster` |
 //! | the binary, and progress bars | | `cli` (default) |
 //!
@@ -35,18 +36,24 @@
 #[macro_use]
 mod printing;
 
-#[cfg(feature = "cluster")]
+#[cfg(feature = "application")]
 pub mod application;
 #[cfg(feature = "cluster")]
 pub mod cluster;
+// The compiler generates no code for the unused parts of a private module.
+#[cfg(all(feature = "storage", not(feature = "cluster")))]
+#[allow(dead_code, unused_imports, reason = "the feature `cluster` uses the rest")]
+mod cluster;
 #[cfg(feature = "cluster")]
 pub mod components;
 pub mod guide;
 pub mod kit;
 mod released;
 
+#[cfg(feature = "storage")]
+pub use self::cluster::storage;
 #[cfg(feature = "cluster")]
-pub use self::cluster::{checkers, scenario, storage, workload, world};
+pub use self::cluster::{checkers, scenario, workload, world};
 pub use self::kit::protocol;
 #[cfg(feature = "quic")]
 pub use self::kit::quic;

@@ -12,6 +12,7 @@ use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
 use crate::cluster_state::session::{ClusterTime, Proposal};
+use crate::formation;
 use crate::formation::VoterSet;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Config, Node, Partitioning};
@@ -83,7 +84,10 @@ pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Out
         outputs.extend(disk.accept(output));
         disk.jobs.extend(node.take_job().map(Job::Snapshot));
         if let Some(result) = disk.complete() {
-            node.handle(node.cx.now, if result == Input::SnapshotSaved { saved.clone() } else { result });
+            node.handle(
+                node.core.cx.now,
+                if result == Input::SnapshotSaved { saved.clone() } else { result },
+            );
         }
     }
     outputs
@@ -91,7 +95,7 @@ pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Out
 
 pub(super) fn hear(node: &mut Node<KeyValue>, term: u64, body: Body) {
     let message = Message::Raft(RaftMessage { to: id(1), term: Term::new(term), body });
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
 }
 
 /// Node 1, which leads term 2.
@@ -101,7 +105,7 @@ pub(super) fn leader() -> Node<KeyValue> {
 
 /// Has node 2 vote for a node that has just started. The cluster does not count as new, so it keeps its feature level.
 pub(super) fn elected(mut node: Node<KeyValue>) -> Node<KeyValue> {
-    node.cx.founded = None;
+    node.core.cx.founded = None;
     settle(&mut node);
     while node.standing().unwrap().role == Role::Follower {
         node.handle_timeout(node.deadline().unwrap());
@@ -122,7 +126,7 @@ pub(super) fn propose(node: &mut Node<KeyValue>, request: u64, length: usize) {
         from: Caller::Client,
         request: Request::Propose(Proposal::Command(Bytes::from(vec![1; length]))),
     };
-    node.handle(node.cx.now, request);
+    node.handle(node.core.cx.now, request);
 }
 
 pub(super) fn replies(outputs: Vec<Output>) -> Vec<(u64, Reply)> {
@@ -159,7 +163,7 @@ fn sole_founding_node_leads_without_waiting_for_an_election_timeout() {
         node.handle_timeout(node.deadline().unwrap());
         settle(&mut node);
     }
-    assert_eq!(node.cx.now, Instant::ORIGIN + formation::LISTENING_TIME + raft::TICK);
+    assert_eq!(node.core.cx.now, Instant::ORIGIN + formation::LISTENING_TIME + raft::TICK);
 }
 
 #[test]
@@ -225,7 +229,7 @@ fn leader_hint_includes_address_once_link_identifies_leader() {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     let name: PeerName = "node2:9093".parse().unwrap();
-    node.handle(node.cx.now, Input::Link { name: name.clone(), state: LinkState::Up { node: id(2) } });
+    node.handle(node.core.cx.now, Input::Link { name: name.clone(), state: LinkState::Up { node: id(2) } });
     hear(&mut node, 2, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
     propose(&mut node, 1, 10);
@@ -235,7 +239,7 @@ fn leader_hint_includes_address_once_link_identifies_leader() {
 
 fn ask(node: &mut Node<KeyValue>, request: u64, what: Request) {
     let input = Input::Request { id: RequestId::new(request), from: Caller::Client, request: what };
-    node.handle(node.cx.now, input);
+    node.handle(node.core.cx.now, input);
 }
 
 fn once(session: u64, number: u64) -> Proposal {
@@ -244,7 +248,7 @@ fn once(session: u64, number: u64) -> Proposal {
 }
 
 pub(super) fn told_by_2(node: &mut Node<KeyValue>, message: Message) -> Vec<Output> {
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     settle(node)
 }
 
@@ -299,7 +303,7 @@ fn forwarded_command_becomes_unknown_on_leader_change_or_timeout() {
     assert_eq!(replies(settle(&mut node)), [(7, Reply::Unknown)]);
     ask(&mut node, 8, Request::Propose(once(2, 2)));
     settle(&mut node);
-    node.handle(node.cx.now, Input::Unreachable(id(2)));
+    node.handle(node.core.cx.now, Input::Unreachable(id(2)));
     assert_eq!(replies(settle(&mut node)), [(8, Reply::Unknown)]);
 }
 
@@ -342,7 +346,7 @@ fn halting_node_rejects_pending_reads() {
     let outputs = settle(&mut node);
     let [Message::ReadIndex(call)] = messages(&outputs)[..] else { panic!("{outputs:?}") };
     told_by_2(&mut node, Message::ReadIndexAt { call: *call, index: Some(LogIndex::new(9)) });
-    node.handle(node.cx.now, Input::SnapshotFailed { reason: "broken".to_owned() });
+    node.handle(node.core.cx.now, Input::SnapshotFailed { reason: "broken".to_owned() });
     assert_eq!(replies(settle(&mut node)), [(1, Reply::Rejected(Rejection::Unconfirmed))]);
 }
 
@@ -351,8 +355,8 @@ fn read_without_quorum_confirmation_times_out() {
     let mut node = follower();
     ask(&mut node, 1, Request::Query { query: Bytes::from_static(b"k") });
     settle(&mut node);
-    let until = node.cx.now + Timing::default().election_timeout.end;
-    while node.cx.now < until {
+    let until = node.core.cx.now + Timing::default().election_timeout.end;
+    while node.core.cx.now < until {
         let next = node.deadline().unwrap();
         node.handle_timeout(next);
         let replies = replies(settle(&mut node));
@@ -409,14 +413,14 @@ fn complete_snapshot_is_installed_and_acknowledged_only_when_durable() {
         told_by_2(&mut node, part.clone());
     }
     assert_eq!(value_of_k(&node), before, "it is not whole yet");
-    node.handle(node.cx.now, Input::Message { from: id(2), message: last.clone() });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message: last.clone() });
     let mut written = None;
     let mut acknowledged = 0;
     while let Some(output) = node.poll() {
         match output {
             Output::SaveSnapshot(saved) => {
                 assert_eq!(saved, snapshot);
-                node.handle(node.cx.now, Input::SnapshotSaved);
+                node.handle(node.core.cx.now, Input::SnapshotSaved);
             }
             Output::Write(batch) => written = Some(batch),
             Output::Send {
@@ -440,7 +444,7 @@ fn complete_snapshot_is_installed_and_acknowledged_only_when_durable() {
     assert_eq!(acknowledged, 0, "it leaves when the record is durable");
     assert_ne!(value_of_k(&node), before);
     assert_eq!(node.indexes().unwrap().commit, LogIndex::new(20));
-    node.handle(node.cx.now, Input::Written(batch.id));
+    node.handle(node.core.cx.now, Input::Written(batch.id));
     let accepted = settle(&mut node).into_iter().any(|output| {
         matches!(output, Output::Send { message: Message::Raft(message), .. }
             if matches!(message.body, Body::AppendAccepted { index, .. } if index == LogIndex::new(20)))
@@ -454,12 +458,12 @@ fn timeout_now_right_after_snapshot_is_harmless() {
     let mut node = follower();
     let (parts, _) = parts();
     for part in parts {
-        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
     }
     let mut write = None;
     while let Some(output) = node.poll() {
         match output {
-            Output::SaveSnapshot(_) => node.handle(node.cx.now, Input::SnapshotSaved),
+            Output::SaveSnapshot(_) => node.handle(node.core.cx.now, Input::SnapshotSaved),
             Output::Write(batch) => write = Some(batch.id),
             Output::Send { .. }
             | Output::Read { .. }
@@ -473,7 +477,7 @@ fn timeout_now_right_after_snapshot_is_harmless() {
     }
     hear(&mut node, 3, Body::TimeoutNow);
     while node.poll().is_some() {}
-    node.handle(node.cx.now, Input::Written(write.expect("the record is written")));
+    node.handle(node.core.cx.now, Input::Written(write.expect("the record is written")));
     settle(&mut node);
     node.assert_invariants();
     assert_eq!(node.indexes().unwrap().applied, LogIndex::new(20));
@@ -500,15 +504,15 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
     }
     let (parts, _) = parts();
     for part in parts {
-        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
     }
     while let Some(output) = node.poll() {
         if let Output::SaveSnapshot(_) = output {
-            node.handle(node.cx.now, Input::SnapshotSaved);
+            node.handle(node.core.cx.now, Input::SnapshotSaved);
         }
     }
     hear(&mut node, 3, append((2..=6).map(entry).collect(), 6));
-    node.handle(node.cx.now, Input::Written(writes[0]));
+    node.handle(node.core.cx.now, Input::Written(writes[0]));
     settle(&mut node);
     node.assert_invariants();
     assert_eq!(node.indexes().unwrap().applied, LogIndex::new(20));
@@ -517,8 +521,8 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
 #[test]
 fn snapshot_is_not_sent_to_a_node_that_it_does_not_list() {
     let mut node = leader();
-    assert!(!node.state.transfers.begin(&mut node.cx, id(3)));
-    assert_eq!(node.state.transfers.receivers().count(), 0);
+    assert!(!node.core.state.transfers.begin(&mut node.core.cx, id(3)));
+    assert_eq!(node.core.state.transfers.receivers().count(), 0);
 }
 
 #[test]
@@ -526,9 +530,9 @@ fn proposal_whose_entry_is_replaced_has_an_unknown_outcome() {
     let mut node = leader();
     let at = |term| raft::Position { index: LogIndex::new(9), term: Term::new(term) };
     for number in [2, 3] {
-        node.state.proposals.note_appended(&mut node.cx, at(number), vec![RequestId::new(number)]);
+        node.core.state.proposals.note_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
     }
-    node.state.proposals.answer_proposal(&mut node.cx, at(4), Some(session::Applied::Expired));
+    node.core.state.proposals.answer_proposal(&mut node.core.cx, at(4), Some(session::Applied::Expired));
     assert_eq!(replies(settle(&mut node)), [(2, Reply::Unknown), (3, Reply::Unknown)]);
 }
 
@@ -573,14 +577,14 @@ fn a_snapshot_without_this_node_or_not_from_the_leader_is_dropped_and_counted() 
 fn reply_right_after_snapshot_reports_its_applied_index() {
     let mut node = follower();
     for part in parts().0 {
-        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
     }
     while let Some(output) = node.poll() {
         if let Output::SaveSnapshot(_) = output {
             break;
         }
     }
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     ask(&mut node, 1, Request::QueryStale { query: Bytes::from_static(b"k") });
     let replies = replies(settle(&mut node));
     assert!(
@@ -607,12 +611,12 @@ fn snapshot_is_not_saved_until_previous_one_is_durably_referenced() {
     let mut node = follower();
     let (mut saved, mut write) = (0, None);
     for part in parts_at(20).0.into_iter().chain(parts_at(40).0) {
-        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
         while let Some(output) = node.poll() {
             match output {
                 Output::SaveSnapshot(_) => {
                     saved += 1;
-                    node.handle(node.cx.now, Input::SnapshotSaved);
+                    node.handle(node.core.cx.now, Input::SnapshotSaved);
                 }
                 Output::Write(batch) => write = Some(batch.id),
                 Output::Send { .. }
@@ -627,7 +631,7 @@ fn snapshot_is_not_saved_until_previous_one_is_durably_referenced() {
         }
     }
     assert_eq!(saved, 1, "the batch that names it is under way");
-    node.handle(node.cx.now, Input::Written(write.expect("it is named")));
+    node.handle(node.core.cx.now, Input::Written(write.expect("it is named")));
     let outputs: Vec<Output> = core::iter::from_fn(|| node.poll()).collect();
     assert!(outputs.iter().any(|output| matches!(output, Output::SaveSnapshot(_))), "{outputs:?}");
 }
@@ -637,15 +641,15 @@ fn a_snapshot_does_not_replace_the_state_if_its_leader_is_lost_while_it_is_saved
     let mut node = follower();
     let before = value_of_k(&node);
     for part in parts().0 {
-        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
     }
     assert!(core::iter::from_fn(|| node.poll()).any(|output| matches!(output, Output::SaveSnapshot(_))));
     hear(&mut node, 3, Body::TimeoutNow);
     settle(&mut node);
-    assert_eq!(node.cx.leader(), None);
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    assert_eq!(node.core.cx.leader(), None);
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
-    assert_eq!((value_of_k(&node), node.cx.applied), (before, BIRTH.index));
+    assert_eq!((value_of_k(&node), node.core.cx.applied), (before, BIRTH.index));
 }
 
 /// Node 2 has everything that the leader has.

@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn each_node_has_its_share() {
         let all = of(&[("a", 1, None), ("b", 2, None), ("c", 3, None)]);
-        let mut counts = BTreeMap::new();
+        let mut counts = SortedMap::new();
         for partition in 0..60_000 {
             *counts.entry(all.get_partition_owner("t", partition).unwrap()).or_insert(0_u32) += 1;
         }

@@ -112,7 +112,7 @@ fn rejection_of_compacted_entries_starts_a_snapshot_and_sets_no_fence() {
     let mut raft = compacted_leader();
     receive(&mut raft, 3, rejection_after_entry_4());
     assert_eq!(drain(&mut raft), [Output::SendSnapshot { to: node(3) }]);
-    assert_eq!(raft.fences, BTreeMap::new());
+    assert_eq!(raft.fences, SortedMap::new());
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn follower_never_repeats_a_fence() {
     raft.fences.insert(node(3), LogIndex::new(2));
     receive(&mut raft, 3, Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });
     assert_eq!(drain(&mut raft), []);
-    assert_eq!(raft.fences, BTreeMap::new());
+    assert_eq!(raft.fences, SortedMap::new());
 }
 
 #[test]

@@ -17,8 +17,9 @@ use tokio::sync::Notify;
 
 use super::journal::{Cause, Journal};
 use super::settings::ip_address;
+use crate::cluster::app::Recorded;
 use crate::cluster::checkers::{Describe, Rule};
-use crate::cluster::workload::app::Recorded;
+use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::{Inspect, Probe};
 use crate::cluster::world::hosts::site::{PORT, Site};
@@ -199,7 +200,15 @@ impl Host {
         let observers = (Probe::new(*id, *id, site.clone(), UnknownMachine), NodeWatch(self.clone()));
         let (sockets, operator) =
             (site.client_sockets(*id, hardware, seed), credentials(Caller::Operator, 0));
-        RaftNode::start_simulated(builder, parts, sockets, operator, tokio::spawn, state_machine, observers)
+        RaftNode::start_simulated(
+            builder,
+            with_boxed_disk(parts),
+            sockets,
+            operator,
+            tokio::spawn,
+            state_machine,
+            observers,
+        )
     }
 }
 

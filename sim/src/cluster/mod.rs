@@ -17,13 +17,24 @@
 //!              └─► checkers: the first violated invariant ─► shrink
 //! ```
 
+#[cfg(feature = "application")]
+pub(crate) mod app;
+#[cfg(feature = "application")]
 pub mod checkers;
+#[cfg(feature = "application")]
 pub mod faults;
+#[cfg(feature = "cluster")]
 pub mod flight;
+#[cfg(feature = "application")]
 pub mod observe;
+#[cfg(feature = "cluster")]
 pub mod releases;
+#[cfg(feature = "application")]
 pub mod scenario;
+#[cfg(feature = "cluster")]
 pub mod search;
 pub mod storage;
+#[cfg(feature = "cluster")]
 pub mod workload;
+#[cfg(feature = "application")]
 pub mod world;

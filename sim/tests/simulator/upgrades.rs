@@ -7,8 +7,7 @@ use rivven_cluster::state_machine::{Context, RestoreError, Rules, StateMachine};
 use rivven_sim::checkers::{Rule, Violation};
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::workload::app::{Application, Call, Ticket};
-use rivven_sim::world::Options;
-use rivven_sim::world::pure::World;
+use rivven_sim::world::{Options, pure};
 
 /// Joins words. The first release forgot the space between them.
 #[derive(Clone)]
@@ -96,7 +95,7 @@ impl Application for Letters {
 fn violations(is_careful: bool, seeds: core::ops::Range<u64>) -> impl Iterator<Item = (u64, Violation)> {
     seeds.filter_map(move |seed| {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
-        let report = World::new(scenario, Letters { is_careful }, Options::default()).run();
+        let report = pure::run(scenario, Letters { is_careful }, Options::default());
         Some((seed, report.violation?))
     })
 }

@@ -18,7 +18,7 @@ use rivven_sim::search::inevitable::{Question, ask};
 use rivven_sim::search::shrink::{as_test, blame, shrink};
 use rivven_sim::workload::app::{Application, Call, Ticket};
 use rivven_sim::workload::default_app::DefaultApp;
-use rivven_sim::world::pure::World;
+use rivven_sim::world::pure::{self, World};
 use rivven_sim::world::{Options, Report, contain};
 
 /// A counter with a bug: whoever has started a second time counts by two once it gets to ten.
@@ -70,7 +70,7 @@ impl Application for Miscounting {
 
 fn miscount(scenario: &Scenario) -> Report {
     let app = Miscounting { nodes: scenario.shape.nodes, made: Rc::default() };
-    contain(|report| *report = World::new(scenario.clone(), app, Options::default()).run())
+    contain(|report| *report = pure::run(scenario.clone(), app, Options::default()))
 }
 
 /// The first seed whose plan brings the bug to light.

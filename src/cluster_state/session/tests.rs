@@ -331,7 +331,7 @@ fn full(level: u16) -> Leases {
     let most = to_u64(LEASES_MAX);
     let open = (1..=most).map(|id| {
         let ends = ClusterTime(2 * most - id);
-        let session = Session { lifetime: 10_000, ends, oldest: 0, answers: BTreeMap::new(), bytes: 0 };
+        let session = Session { lifetime: 10_000, ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
         (LogIndex::new(id), Arc::new(session))
     });
     let sessions = Sessions::of_table((ClusterTime(0), open.collect()));

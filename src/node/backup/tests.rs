@@ -68,13 +68,13 @@ impl View for Unreadable {
 }
 
 fn ask(node: &mut Node<KeyValue>, request: ExportRequest) {
-    node.state.exports.handle_request(&mut node.cx, RequestId::new(1), 7, request);
+    node.core.state.exports.handle_request(&mut node.core.cx, RequestId::new(1), 7, request);
 }
 
 fn run_job(node: &mut Node<KeyValue>) -> ExportResult {
-    let done = node.take_work().unwrap().run(&mut || true);
+    let done = node.core_mut().take_work().unwrap().run(&mut || true);
     let JobResult::Exported { result, .. } = done else { panic!("{done:?}") };
-    node.handle_job_result(done);
+    node.core_mut().handle_job_result(done);
     result
 }
 
@@ -82,21 +82,21 @@ fn run_job(node: &mut Node<KeyValue>) -> ExportResult {
 fn export_is_rejected_if_the_node_lacks_its_state_before_or_after_the_view_is_opened() {
     let mut node = follower();
     let busy = [(1, Reply::Rejected(Rejection::Busy))];
-    node.cx.is_on_disk = true;
+    node.core.cx.is_on_disk = true;
     ask(&mut node, BEGIN);
-    node.cx.lacks_state = true;
+    node.core.cx.lacks_state = true;
     assert_eq!(run_job(&mut node), ExportResult::Opened);
-    assert_eq!(replies(node.cx.outputs.drain(..).collect()), busy);
+    assert_eq!(replies(node.core.cx.outputs.drain(..).collect()), busy);
     ask(&mut node, BEGIN);
-    assert_eq!(replies(node.cx.outputs.drain(..).collect()), busy);
-    assert!(node.cx.jobs.exports.is_empty());
+    assert_eq!(replies(node.core.cx.outputs.drain(..).collect()), busy);
+    assert!(node.core.cx.jobs.exports.is_empty());
 }
 
 #[test]
 fn read_error_fails_the_export_and_is_reported_without_halting_the_node() {
     let (mut node, stored) = (follower(), Stored::open(Unreadable::default()).unwrap());
     stored.handle().maintain(Maintenance { checks: Some(BIRTH.index), ..Maintenance::default() }).unwrap();
-    node.cx.jobs.database = Some(stored.handle().clone());
+    node.core.cx.jobs.database = Some(stored.handle().clone());
     ask(&mut node, BEGIN);
     assert_eq!(run_job(&mut node), ExportResult::Opened);
     // The snapshot and the revision precede the rows.
@@ -105,7 +105,7 @@ fn read_error_fails_the_export_and_is_reported_without_halting_the_node() {
         ask(&mut node, ExportRequest::Read(number));
         assert_eq!(run_job(&mut node), result);
     }
-    let problems: Vec<Problem> = node.cx.database.problems().collect();
+    let problems: Vec<Problem> = node.core.cx.database.problems().collect();
     assert_eq!(problems, [Problem::DatabaseUnreadable { reader: DatabaseReader::Backup }]);
     assert_eq!(node.halted(), None);
 }

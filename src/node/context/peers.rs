@@ -144,7 +144,7 @@ mod tests {
     fn link_to_a_member_is_misdirected_if_an_unlisted_node_answers() {
         let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
         cluster.pass(Duration::from_secs(10));
-        let mut cx = cluster.stop(1).cx;
+        let mut cx = cluster.stop(1).core.cx;
         assert!(cx.misdirected_links().is_empty());
         assert!(cx.links.note(&name(2), LinkState::Up { node: id(9) }));
         assert!(cx.misdirected_links().contains(&name(2)));
@@ -157,7 +157,7 @@ mod tests {
         let remove = Request::ChangeMembers(vec![Step::Remove(id(REMOVED))]);
         assert!(matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. }));
         cluster.pass(Duration::from_secs(10));
-        let mut cx = cluster.stop(1).cx;
+        let mut cx = cluster.stop(1).core.cx;
         // The peer, the number of its address, and the node that answers there.
         let cases = [
             ((9, 9, 9), false),

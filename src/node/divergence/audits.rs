@@ -207,7 +207,7 @@ mod tests {
                 durable.hard_state.commit = index;
             }
             let node = start(durable, Instant::ORIGIN);
-            assert_eq!(Audits::default().note_audit(&node.cx), takes_part);
+            assert_eq!(Audits::default().note_audit(&node.core.cx), takes_part);
         }
     }
 }

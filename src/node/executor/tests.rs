@@ -419,14 +419,15 @@ fn timer_under_way_counts_against_the_window_of_a_database() {
     let before = last(&cluster);
     send(&mut cluster, leader, command("alarm"));
     cluster.settle();
-    while cluster.nodes[&leader].state.lease_timer.timers_under_way(&cluster.nodes[&leader].cx) == 0 {
+    while cluster.nodes[&leader].core.state.lease_timer.timers_under_way(&cluster.nodes[&leader].core.cx) == 0
+    {
         assert!(last(&cluster) < before + 100, "the alarm does not ring");
         execute(&mut cluster, &[1, 2, 3]);
         cluster.pass(SECOND / 20);
     }
     let timer = last(&cluster);
     for (calls, appended) in [(1, 0), (2, 1)] {
-        let database = &mut cluster.nodes.get_mut(&leader).unwrap().cx.database;
+        let database = &mut cluster.nodes.get_mut(&leader).unwrap().core.cx.database;
         database.resources.reserve = 1 << 20;
         database.resources.window = Some(calls * database.cost(0));
         send(&mut cluster, leader, command("x"));
@@ -476,7 +477,7 @@ fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
     cluster.start(follower, Text::default()).unwrap();
     cluster.pass(100 * SECOND);
     let time = |cluster: &Cluster<Text>| {
-        cluster.nodes[&follower].state.time_keeper.estimate(&cluster.nodes[&follower].cx)
+        cluster.nodes[&follower].core.state.time_keeper.estimate(&cluster.nodes[&follower].core.cx)
     };
     let before = time(&cluster);
     assert!(before.elapsed() > 200 * SECOND, "{before:?}");

@@ -279,15 +279,15 @@ mod tests {
     fn reports(is_heard_in_review: impl Fn(u32) -> bool) -> Vec<bool> {
         let (mut node, mut reports) = (start(formed(), Instant::ORIGIN), Vec::new());
         for state in [LinkState::Up { node: id(2) }, LinkState::Down { reason: "closed".to_owned() }] {
-            node.handle(node.cx.now, Input::Link { name: "node2:9093".parse().unwrap(), state });
+            node.handle(node.core.cx.now, Input::Link { name: "node2:9093".parse().unwrap(), state });
         }
         for review in 0..2 * PATIENCE_REVIEWS {
             if is_heard_in_review(review) {
                 let refusal = Verdict { granted: false, commit: Position::default() };
                 hear(&mut node, 1, Body::PreVoteResponse(refusal));
             }
-            let until = node.cx.now + node.cx.election_timeout();
-            while node.cx.now < until {
+            let until = node.core.cx.now + node.core.cx.election_timeout();
+            while node.core.cx.now < until {
                 node.handle_timeout(node.deadline().unwrap().min(until));
                 for output in settle(&mut node) {
                     if let Output::Event(Event::Problem(Problem::Unreachable { is_heard, .. })) = output {

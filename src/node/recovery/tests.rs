@@ -92,7 +92,7 @@ fn start(disk: Durable) -> Node<KeyValue> {
 fn pass_until(node: &mut Node<KeyValue>, wanted: impl Fn(&Node<KeyValue>) -> bool) {
     settle(node);
     while !wanted(node) {
-        assert!(node.cx.now < Instant::ORIGIN + Duration::from_secs(60), "{node:?}");
+        assert!(node.core.cx.now < Instant::ORIGIN + Duration::from_secs(60), "{node:?}");
         let next = node.deadline().unwrap();
         node.handle_timeout(next);
         settle(node);
@@ -105,7 +105,7 @@ fn leads_all(node: &Node<KeyValue>) -> bool {
 
 fn ask(node: &mut Node<KeyValue>, proposal: Proposal) -> Reply {
     let (id, from, request) = (RequestId::new(1), Caller::Operator, Request::Propose(proposal));
-    node.handle(node.cx.now, Input::Request { id, from, request });
+    node.handle(node.core.cx.now, Input::Request { id, from, request });
     let [(_, reply)] = &replies(settle(node))[..] else { panic!("one request, one answer") };
     reply.clone()
 }
@@ -152,7 +152,7 @@ fn survivor_serves_its_data_and_lists_no_removed_member() {
     pass_until(&mut node, leads_all);
     let named: Vec<NodeId> = node.metadata().nodes().map(|(node, _)| node).collect();
     assert_eq!(named, [id(1)]);
-    assert_eq!(node.cx.cluster_state.directory().find(id(2)), None);
+    assert_eq!(node.core.cx.cluster_state.directory().find(id(2)), None);
     for (_, partition) in node.metadata().all_partitions() {
         assert_eq!((&partition.replicas[..], &partition.in_sync[..]), (&[id(1)][..], &[id(1)][..]));
     }
@@ -241,7 +241,7 @@ fn recovery_that_an_earlier_release_has_planned_completes_without_a_succession()
     assert!(marks::succession(&batch.entries).is_none());
     let resumes_at = marks::resumption(&batch.entries).unwrap();
     let node = start(after(disk(), batch));
-    assert_eq!((node.cx.applied, node.state_machine().query(b"k")), (resumes_at, kv_value("v")));
+    assert_eq!((node.core.cx.applied, node.state_machine().query(b"k")), (resumes_at, kv_value("v")));
 }
 
 #[test]

@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn queued_proposal_goes_to_the_leader_whose_answer_it_awaits() {
-        let (mut cx, mut forwards) = (follower().cx, Forwards::default());
+        let (mut cx, mut forwards) = (follower().core.cx, Forwards::default());
         for leader in [2, 3] {
             let submitted = Submitted { sender: None, proposal: Proposal::Command("command".into()) };
             forwards.forward(&mut cx, RequestId::new(leader), id(leader), submitted);

@@ -120,7 +120,7 @@ mod tests {
         propose(&mut node, 9, 10);
         settle(&mut node);
         assert_eq!((node.status().stats.appended, node.commands_waiting()), (8, 1));
-        let until = node.cx.now + WAIT_MAX;
+        let until = node.core.cx.now + WAIT_MAX;
         while let Some(deadline) = node.deadline().filter(|deadline| *deadline <= until) {
             node.handle_timeout(deadline);
             settle(&mut node);

@@ -9,6 +9,7 @@ use crate::base::effort;
 use crate::base::id::{BootId, LogIndex, NodeEpoch, RequestId, Term, Token};
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, Proposal, Release, Termination};
+use crate::node::Node;
 use crate::node::protocol::message::StateMessage;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::tests::{
@@ -57,7 +58,7 @@ fn disk() -> Durable {
 fn started() -> Node<KeyValue> {
     let mut node = start(disk(), Instant::ORIGIN);
     settle(&mut node);
-    assert!(node.cx.applied < LAST);
+    assert!(node.core.cx.applied < LAST);
     node
 }
 
@@ -65,15 +66,15 @@ fn started() -> Node<KeyValue> {
 fn short_entries_that_change_thousands_of_partitions_are_applied_in_several_steps() {
     let mut node = start(disk(), Instant::ORIGIN);
     let mut steps = 0;
-    while node.cx.applied < LAST {
+    while node.core.cx.applied < LAST {
         let _ = effort::take();
         settle(&mut node);
         let work = effort::take();
-        assert!(work < WORK_MAX, "{work} units of work in the step that ends at {}", node.cx.applied);
-        assert_eq!(node.indexes().unwrap().applied, node.cx.applied);
-        if node.cx.applied < LAST {
-            assert_eq!(node.deadline(), Some(node.cx.now), "the rest is due at once");
-            node.handle_timeout(node.cx.now);
+        assert!(work < WORK_MAX, "{work} units of work in the step that ends at {}", node.core.cx.applied);
+        assert_eq!(node.indexes().unwrap().applied, node.core.cx.applied);
+        if node.core.cx.applied < LAST {
+            assert_eq!(node.deadline(), Some(node.core.cx.now), "the rest is due at once");
+            node.handle_timeout(node.core.cx.now);
         }
         steps += 1;
     }
@@ -90,10 +91,10 @@ fn entries_that_wait_for_the_next_step_are_not_applied_after_a_snapshot_that_con
     for part in parts {
         told_by_2(&mut node, part);
     }
-    assert_eq!(node.cx.applied, snapshot.at.index);
-    node.handle_timeout(node.cx.now);
+    assert_eq!(node.core.cx.applied, snapshot.at.index);
+    node.handle_timeout(node.core.cx.now);
     settle(&mut node);
-    assert_eq!((node.cx.applied, node.metadata().partitions()), (snapshot.at.index, 0));
+    assert_eq!((node.core.cx.applied, node.metadata().partitions()), (snapshot.at.index, 0));
     node.assert_invariants();
 }
 
@@ -101,7 +102,7 @@ fn entries_that_wait_for_the_next_step_are_not_applied_after_a_snapshot_that_con
 fn receiving(state: Bytes) -> Node<KeyValue> {
     let mut node = follower();
     let snapshot = Snapshot { state, ..parts_at(20).1 };
-    node.state.snapshots.task = Some(SnapshotTask::Receiving(id(2), Term::new(3), snapshot));
+    node.core.state.snapshots.task = Some(SnapshotTask::Receiving(id(2), Term::new(3), snapshot));
     node
 }
 
@@ -110,34 +111,34 @@ fn snapshot_that_is_restored_during_an_election_is_installed_under_the_next_lead
     let (_, snapshot) = parts_at(20);
     let mut node = receiving(snapshot.state);
     node.defer_calls();
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
     hear(&mut node, 3, Body::TimeoutNow);
     settle(&mut node);
     let restored = node.execute(|| true).unwrap();
-    node.handle(node.cx.now, restored);
+    node.handle(node.core.cx.now, restored);
     for _ in 0..100 {
         settle(&mut node);
         node.handle_timeout(node.deadline().unwrap());
     }
-    assert_eq!((node.cx.applied, node.cx.last_index()), (snapshot.at.index, BIRTH.index));
+    assert_eq!((node.core.cx.applied, node.core.cx.last_index()), (snapshot.at.index, BIRTH.index));
 
     hear(&mut node, 5, Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() });
     settle(&mut node);
     assert_eq!(node.indexes().unwrap().applied, snapshot.at.index);
-    assert!(node.state.snapshots.task.is_none());
+    assert!(node.core.state.snapshots.task.is_none());
     node.assert_invariants();
 }
 
 #[test]
 fn snapshot_of_an_unknown_feature_level_halts_the_node_once_and_is_not_installed() {
     let mut node = receiving(formed_at(2).snapshot.unwrap().state);
-    node.cx.config.limits.feature_level_max = 1;
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    node.core.cx.config.limits.feature_level_max = 1;
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
     assert!(matches!(node.halted(), Some(Halt::Outdated(_))), "{:?}", node.halted());
-    assert_eq!(node.cx.last_index(), BIRTH.index);
-    assert!(node.halts_if_outdated());
+    assert_eq!(node.core.cx.last_index(), BIRTH.index);
+    assert!(node.core_mut().halts_if_outdated());
     assert_eq!(settle(&mut node), []);
 }
 
@@ -148,44 +149,44 @@ fn snapshot_that_waits_behind_an_unreadable_one_is_dropped() {
     for part in parts {
         told_by_2(&mut node, part);
     }
-    assert_eq!(node.state.transfers.bytes_received(), to_u64(next.state.len()));
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    assert_eq!(node.core.state.transfers.bytes_received(), to_u64(next.state.len()));
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
-    assert_eq!(node.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
-    assert_eq!((node.cx.applied, node.state.transfers.bytes_received()), (BIRTH.index, 0));
+    assert_eq!(node.core.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
+    assert_eq!((node.core.cx.applied, node.core.state.transfers.bytes_received()), (BIRTH.index, 0));
 }
 
 #[test]
 fn unreadable_snapshot_is_forgotten_only_when_the_log_reaches_it() {
     let mut node = receiving("unreadable".into());
-    node.handle(node.cx.now, Input::SnapshotSaved);
+    node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
     let mut previous = BIRTH;
     while previous.index < LogIndex::new(20) {
-        assert_eq!(node.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
+        assert_eq!(node.core.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
         let at = Position { index: previous.index.next(), term: Term::new(3) };
         let entries = vec![Entry::of_command(at, Bytes::new())];
         hear(&mut node, 3, Body::Append { previous, entries, commit: at.index });
         settle(&mut node);
         previous = at;
     }
-    assert_eq!(node.state.snapshots.refusal(), None);
+    assert_eq!(node.core.state.snapshots.refusal(), None);
 }
 
 #[test]
 fn leader_builds_a_snapshot_for_a_member_that_the_latest_one_does_not_list() {
     let requests: [fn(&mut Node<KeyValue>); 2] = [
-        |node| node.route_raft(raft::Output::SendSnapshot { to: id(2) }),
-        |node| node.handle_state_message(id(2), StateMessage::WantsSnapshot(BIRTH.index)),
+        |node| node.core_mut().route_raft(raft::Output::SendSnapshot { to: id(2) }),
+        |node| node.core_mut().handle_state_message(id(2), StateMessage::WantsSnapshot(BIRTH.index)),
     ];
     for request in requests {
         let mut node = leader();
         catch_up(&mut node);
-        node.cx.snapshot.as_mut().unwrap().membership = Membership::of_voters([id(1)]);
+        node.core.cx.snapshot.as_mut().unwrap().membership = Membership::of_voters([id(1)]);
         for sent in [0, 1] {
             request(&mut node);
             settle(&mut node);
-            assert_eq!((node.cx.stats.snapshots_built, node.cx.stats.snapshots_sent), (1, sent));
+            assert_eq!((node.core.cx.stats.snapshots_built, node.core.cx.stats.snapshots_sent), (1, sent));
         }
     }
 }
@@ -194,25 +195,26 @@ fn leader_builds_a_snapshot_for_a_member_that_the_latest_one_does_not_list() {
 fn leader_builds_no_snapshot_for_a_node_that_is_not_a_member() {
     let mut node = leader();
     catch_up(&mut node);
-    node.handle_state_message(id(3), StateMessage::WantsSnapshot(node.cx.applied));
+    let applied = node.core.cx.applied;
+    node.core_mut().handle_state_message(id(3), StateMessage::WantsSnapshot(applied));
     settle(&mut node);
-    assert_eq!((node.cx.stats.snapshots_built, node.cx.stats.snapshots_sent), (0, 0));
+    assert_eq!((node.core.cx.stats.snapshots_built, node.core.cx.stats.snapshots_sent), (0, 0));
 }
 
 #[test]
 fn halted_node_builds_no_snapshot_and_reports_no_new_leader() {
     let mut node = leader();
     catch_up(&mut node);
-    node.halt(Halt::DatabaseFailed { reason: "broken".to_owned() });
+    node.core_mut().halt(Halt::DatabaseFailed { reason: "broken".to_owned() });
     settle(&mut node);
-    node.want_snapshot();
-    assert!(node.state.snapshots.task.is_none());
+    node.core_mut().want_snapshot();
+    assert!(node.core.state.snapshots.task.is_none());
 
-    let before = node.cx.standing();
+    let before = node.core.cx.standing();
     let body = Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() };
-    node.handle_raft_message(id(2), raft::Message { to: id(1), term: Term::new(3), body });
-    assert_ne!(node.cx.standing(), before);
-    node.route_standing(before);
+    node.core_mut().handle_raft_message(id(2), raft::Message { to: id(1), term: Term::new(3), body });
+    assert_ne!(node.core.cx.standing(), before);
+    node.core_mut().route_standing(before);
     assert_eq!(settle(&mut node), []);
 }
 
@@ -221,25 +223,26 @@ fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
     for unreadable in [None, Some(BIRTH.index)] {
         let mut node = leader();
         catch_up(&mut node);
-        node.state.snapshots.unreadable = unreadable;
-        node.state.audits.begin(&mut node.cx, node.host.freeze(), None);
-        node.handle_audited(None);
-        assert_eq!(node.state.snapshots.task.is_some(), unreadable.is_none());
+        node.core.state.snapshots.unreadable = unreadable;
+        let core = node.core_mut();
+        core.state.audits.begin(&mut core.cx, core.host.freeze(), None);
+        node.core_mut().handle_audited(None);
+        assert_eq!(node.core.state.snapshots.task.is_some(), unreadable.is_none());
     }
 }
 
 #[test]
 fn result_of_the_executor_without_a_task_applies_nothing() {
     let mut node = started();
-    let applied = node.cx.applied;
-    node.handle_executed(1);
-    assert_eq!(node.cx.applied, applied);
+    let applied = node.core.cx.applied;
+    node.core_mut().handle_executed(1);
+    assert_eq!(node.core.cx.applied, applied);
 }
 
 #[test]
 fn member_that_is_not_removed_is_never_dismissed() {
     let mut node = leader();
-    node.route_raft(raft::Output::Refused { from: id(2), refusal: Refusal::Departed });
+    node.core_mut().route_raft(raft::Output::Refused { from: id(2), refusal: Refusal::Departed });
     let outputs = settle(&mut node);
     assert!(messages(&outputs).is_empty(), "{outputs:?}");
 }
@@ -249,14 +252,14 @@ fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending(
     let mut node = elected(start(formed_at(ACCESS_CHANGES), Instant::ORIGIN));
     catch_up(&mut node);
     let termination = Termination { sessions: vec![BIRTH.index], release: Release::AtExpiry };
-    node.end_sessions(RequestId::new(1), termination.clone());
+    node.core_mut().end_sessions(RequestId::new(1), termination.clone());
     settle(&mut node);
-    assert_eq!(node.cx.access.under_way(), 1);
+    assert_eq!(node.core.cx.access.under_way(), 1);
     catch_up(&mut node);
 
-    node.cx.handle_raft(raft::Input::HandOver(id(2)));
-    node.end_sessions(RequestId::new(2), termination);
+    node.core.cx.handle_raft(raft::Input::HandOver(id(2)));
+    node.core_mut().end_sessions(RequestId::new(2), termination);
     let replies = replies(settle(&mut node));
     assert!(matches!(replies[..], [(2, Reply::Rejected(_))]), "{replies:?}");
-    assert_eq!(node.cx.access.under_way(), 0);
+    assert_eq!(node.core.cx.access.under_way(), 0);
 }

@@ -392,10 +392,10 @@ mod tests {
             let mut durable = formed();
             durable.entries.push(Entry { at, content: Content::Command(Bytes::new()) });
             let mut node = elected(start(durable, Instant::ORIGIN));
-            let later = node.cx.now + node.cx.election_timeout() * timeouts;
-            node.cx.now = later;
+            let later = node.core.cx.now + node.core.cx.election_timeout() * timeouts;
+            node.core.cx.now = later;
             let transfer = StateTransfer { head, ..StateTransfer::default() };
-            transfer.commit_copy(&mut node.cx, at.index);
+            transfer.commit_copy(&mut node.core.cx, at.index);
             assert_eq!(node.indexes().unwrap().commit, commit);
         }
     }
@@ -404,15 +404,15 @@ mod tests {
     fn leader_is_not_stalled_once_it_has_committed_in_its_term() {
         let mut node = leader();
         catch_up(&mut node);
-        let later = node.cx.now + node.cx.election_timeout() * STALLED_FACTOR;
-        node.cx.now = later;
-        assert!(!is_stalled(&node.cx));
+        let later = node.core.cx.now + node.core.cx.election_timeout() * STALLED_FACTOR;
+        node.core.cx.now = later;
+        assert!(!is_stalled(&node.core.cx));
     }
 
     #[test]
     fn only_members_get_pieces_of_the_state() {
         for (from, sent) in [(id(2), 5), (id(3), 0)] {
-            let (mut cx, mut transfer) = (leader().cx, StateTransfer::default());
+            let (mut cx, mut transfer) = (leader().core.cx, StateTransfer::default());
             transfer.handle_request(&mut cx, from, 1, Bytes::new());
             transfer.handle_served(&mut cx, from, "piece".into());
             assert_eq!(cx.state_bytes_sent, sent);
@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn node_with_a_link_to_itself_is_not_its_own_source() {
-        let mut cx = start(formed(), Instant::ORIGIN).cx;
+        let mut cx = start(formed(), Instant::ORIGIN).core.cx;
         for (node, source) in [(id(1), None), (id(2), Some(id(2)))] {
             assert!(cx.links.note(&"node2:9093".parse().unwrap(), LinkState::Up { node }));
             assert_eq!(other_source(&cx), source);
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn transfer_that_ends_before_it_has_a_source_sends_nothing() {
-        let mut cx = leader().cx;
+        let mut cx = leader().core.cx;
         let mut transfer = StateTransfer { checkpoint: cx.applied, ..StateTransfer::default() };
         cx.lacks_state = true;
         for gap in [Some(StateGap::Ahead), None] {

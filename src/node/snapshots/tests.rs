@@ -42,8 +42,8 @@ fn entries_retained_after_compaction_are_bounded_in_bytes() {
         let last = node.indexes().unwrap().last;
         hear(&mut node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
         settle(&mut node);
-        while node.deadline().is_some_and(|due| due <= node.cx.now) {
-            node.handle_timeout(node.cx.now);
+        while node.deadline().is_some_and(|due| due <= node.core.cx.now) {
+            node.handle_timeout(node.core.cx.now);
             settle(&mut node);
         }
         most = most.max(node.log_bytes());
@@ -82,7 +82,7 @@ fn write(node: &mut Node<KeyValue>) {
 }
 
 fn told_by_learner(node: &mut Node<KeyValue>, message: Message) -> Vec<Output> {
-    node.handle(node.cx.now, Input::Message { from: id(3), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(3), message });
     settle(node)
 }
 
@@ -106,7 +106,7 @@ fn sent_to_learner(outputs: &[Output]) -> Vec<LogIndex> {
 #[test]
 fn entries_after_a_snapshot_stay_until_the_follower_that_receives_it_has_them() {
     let mut node = leader_with_learner();
-    while node.cx.now < Instant::ORIGIN + Duration::from_secs(10) {
+    while node.core.cx.now < Instant::ORIGIN + Duration::from_secs(10) {
         node.handle_timeout(node.deadline().unwrap());
         settle(&mut node);
         catch_up(&mut node);
@@ -148,7 +148,7 @@ fn on_full_disk() -> Node<KeyValue> {
 
 fn execute(node: &mut Node<KeyValue>, command: Bytes) -> Option<Reply> {
     let request = Request::Propose(Proposal::Command(command));
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     let mut outputs = settle_without_room(node);
     let last = node.indexes().unwrap().last;
     hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
@@ -173,14 +173,14 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     );
     assert!(matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. })));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
-    assert!(node.state.snapshots.deadline(&node.cx).is_some(), "it tries again");
+    assert!(node.core.state.snapshots.deadline(&node.core.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
-    node.state.snapshots.waits_until = None;
-    node.state.snapshots.too_long = 0;
-    node.consider_snapshot();
+    node.core.state.snapshots.waits_until = None;
+    node.core.state.snapshots.too_long = 0;
+    node.core_mut().consider_snapshot();
     settle(&mut node);
     assert!(matches!(execute(&mut node, put), Some(Reply::Done { .. })), "there was room for a snapshot");
-    node.state.snapshots.is_wanted = true;
+    node.core.state.snapshots.is_wanted = true;
     execute(&mut node, delete);
     assert!(matches!(node.halted(), Some(Halt::SnapshotFailed { .. })), "the disk is full again");
 }
@@ -192,7 +192,7 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
     let too_long = snapshot.state.len();
     let mut snapshots = Snapshots { lacks_room: true, too_long, pause: PAUSE.1 / 2, ..Snapshots::default() };
     for saving in [None, Some(&snapshot)] {
-        snapshots.save_own(&mut node.cx, snapshot.clone());
+        snapshots.save_own(&mut node.core.cx, snapshot.clone());
         assert_eq!(snapshots.saving(), saving);
     }
 }
@@ -201,9 +201,9 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
 fn older_snapshot_does_not_replace_the_latest_one() {
     let mut node = leader_with_learner();
     write(&mut node);
-    let latest = node.cx.snapshot.clone();
-    node.state.snapshots.keep_own(&mut node.cx, formed().snapshot.unwrap(), &BTreeMap::new());
-    assert_eq!(node.cx.snapshot, latest);
+    let latest = node.core.cx.snapshot.clone();
+    node.core.state.snapshots.keep_own(&mut node.core.cx, formed().snapshot.unwrap(), &SortedMap::new());
+    assert_eq!(node.core.cx.snapshot, latest);
     assert_eq!(node.poll(), None);
 }
 
@@ -211,7 +211,7 @@ fn older_snapshot_does_not_replace_the_latest_one() {
 fn node_has_no_image_until_the_driver_takes_the_snapshot_job() {
     let mut node = leader();
     catch_up(&mut node);
-    node.request_snapshot();
+    node.core_mut().request_snapshot();
     while node.poll().is_some() {}
     assert!(node.image().is_none());
     assert!(node.take_job().is_some());
@@ -244,7 +244,7 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
     durable.logs.room_for_entries = Some(ROOM);
     cluster.start(1, KeyValue::default()).unwrap();
     cluster.pass(Duration::from_secs(2));
-    assert!(cluster.nodes[&1].cx.stats.snapshots_built > 0, "a snapshot alone frees no segment");
+    assert!(cluster.nodes[&1].core.cx.stats.snapshots_built > 0, "a snapshot alone frees no segment");
     let mut used = 0;
     for length in [900, 100, 10] {
         let command = Transaction::new().then(Operation::delete(vec![b'k'; length]));
@@ -253,6 +253,6 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
         assert!(accepted > 0 && used < ROOM, "{accepted} keys of {length} bytes");
     }
     let node = cluster.nodes.get_mut(&1).unwrap();
-    node.handle(node.cx.now, node.room_is_back());
+    node.handle(node.core.cx.now, node.room_is_back());
     assert!(!node.accepts_only_deletions());
 }

@@ -119,13 +119,13 @@ mod tests {
         hear(&mut node, 2, Body::Append { previous: BIRTH, entries: vec![entry], commit: BIRTH.index });
         settle(&mut node);
         for second in 1..=led {
-            node.note_time(at(second));
+            node.core_mut().note_time(at(second));
             hear(&mut node, 2, Body::Heartbeat { commit: BIRTH.index, context: bytes::Bytes::new() });
             settle(&mut node);
         }
-        node.note_time(at(led + silent));
+        node.core_mut().note_time(at(led + silent));
         while node.standing().unwrap().role != Role::Candidate {
-            node.handle_timeout(node.deadline().unwrap().max(node.cx.now));
+            node.handle_timeout(node.deadline().unwrap().max(node.core.cx.now));
             settle(&mut node);
             hear(&mut node, 3, Body::PreVoteResponse(granted()));
             settle(&mut node);
@@ -142,7 +142,7 @@ mod tests {
         let mut node = candidate(led, silent);
         hear(&mut node, 3, Body::VoteResponse(granted()));
         settle(&mut node);
-        node.cx.cluster_time().elapsed()
+        node.core.cx.cluster_time().elapsed()
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
         hear(&mut node, 3, Body::VoteResponse(granted()));
         propose(&mut node, 1, 10);
         settle(&mut node);
-        let command = node.cx.raft.as_ref().and_then(Raft::last_command).unwrap();
+        let command = node.core.cx.raft.as_ref().and_then(Raft::last_command).unwrap();
         assert_eq!(
             (command_in(&command).unwrap().1.len(), time_in(&command).unwrap().elapsed().as_secs()),
             (10, 120)

@@ -189,7 +189,7 @@ fn bounded_assignment_respects_bound_and_ignores_key_order() {
     let ring = ring(&["a", "b", "c", "d", "e", "f", "g"]);
     let keys = keys(1001);
     let owners = ring.assign_bounded(&keys, 50).unwrap();
-    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut counts: SortedMap<&str, u64> = SortedMap::new();
     for owner in owners.iter() {
         *counts.entry(owner).or_default() += 1;
     }

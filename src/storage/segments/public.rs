@@ -21,7 +21,7 @@ use crate::storage::{Owner, SnapshotSaver, Storage, StorageError};
 /// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
 /// are separate files.
 pub struct SegmentStorage<F: Folder> {
-    pub(super) log: AssertUnwindSafe<SegmentLog>,
+    log: AssertUnwindSafe<SegmentLog>,
     /// The types behind the trait objects of the log, which decide whether it is unwind safe.
     types: PhantomData<(F, F::File)>,
 }

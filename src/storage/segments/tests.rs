@@ -17,8 +17,6 @@ use crate::partition::records::OpaqueBatch;
 use crate::raft::{Membership, Position, Snapshot};
 use crate::storage::folder::{Bytes as FileBytes, SystemFolder};
 
-type Store = SegmentStorage<SystemFolder>;
-
 const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 const LENGTH: u64 = 16 * 1024;
 
@@ -26,12 +24,22 @@ fn owner() -> Owner {
     Owner { cluster: "test".parse().unwrap(), node: NodeId::new(1).unwrap() }
 }
 
-fn open(directory: &TempDir) -> Result<Store, StorageError> {
-    Store::resume_sized(SystemFolder::of_others(directory.path()), &owner(), 7, LENGTH, |_| ())
+fn open(directory: &TempDir) -> Result<SegmentLog, StorageError> {
+    SegmentLog::open(
+        Box::new(system_folder(directory)),
+        &owner(),
+        7,
+        LENGTH,
+        &Scope::SinceCheckpoint(&|_| ()),
+    )
+}
+
+fn system_folder(directory: &TempDir) -> SystemFolder {
+    SystemFolder::of_others(directory.path())
 }
 
 /// Returns a log with one record.
-fn booted() -> (TempDir, Store) {
+fn booted() -> (TempDir, SegmentLog) {
     let directory = tempfile::tempdir().unwrap();
     let mut store = open(&directory).unwrap();
     store.write(&boot(1)).unwrap();
@@ -73,20 +81,20 @@ fn no_change() -> Change<'static> {
     Change { boot: None, standing: None, hard_state: None, snapshot: None, compact: None, entries, logs }
 }
 
-fn rotate(store: &mut Store) {
+fn rotate(store: &mut SegmentLog) {
     store.state.logs = store.index.states();
     store.encode(&Record::State(Cow::Owned(store.state.clone())));
     store.rotate(0).unwrap();
 }
 
 /// Creates the next segment without its first record, as a crash during a rotation leaves it.
-fn begin_rotation(store: &Store) {
+fn begin_rotation(store: &SegmentLog) {
     let segment = Segment { number: store.current.segment.number + 1, ..store.current.segment };
-    Current::start(&store.folder, segment, LENGTH, None, 0, 0).unwrap();
+    Current::start(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
 }
 
 /// Writes a record without a seal, and flips the bits of `mask` in the last byte of its payload.
-fn put_damaged(store: &mut Store, change: Change<'_>, batch: Batch, mask: u8) {
+fn put_damaged(store: &mut SegmentLog, change: Change<'_>, batch: Batch, mask: u8) {
     let writing = LogWrites::of(&append(batch).logs);
     store.encode(&Record::Batch(Change { logs: Cow::Owned(writing.records.clone()), ..change }));
     writing.put(&mut store.buffer);
@@ -97,12 +105,12 @@ fn put_damaged(store: &mut Store, change: Change<'_>, batch: Batch, mask: u8) {
 }
 
 /// Writes a gap for the first segment, and leaves the file of that segment.
-fn save_gap(store: &Store) {
-    Gap { previous_end: 0, highest: 0, kept: [].into() }.save(&store.folder, 1, store.owner).unwrap();
+fn save_gap(store: &SegmentLog) {
+    Gap { previous_end: 0, highest: 0, kept: [].into() }.save(&*store.folder, 1, store.owner).unwrap();
 }
 
-fn content(store: &Store) -> Content {
-    Content::load(&store.folder, 1, store.owner).ok().unwrap()
+fn content(store: &SegmentLog) -> Content {
+    Content::load(&*store.folder, 1, store.owner).ok().unwrap()
 }
 
 #[track_caller]
@@ -231,11 +239,11 @@ fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
         rotate(&mut store);
     }
     let gap = Gap { previous_end: store.full[30].end, highest: 0, kept: [].into() };
-    gap.save(&store.folder, 32, store.owner).unwrap();
+    gap.save(&*store.folder, 32, store.owner).unwrap();
     store.full[31] = Full::gap(32, 0);
     // The job has a limit of 32 segments. The drop waits for it.
     Checkpoints::new(store.folder.share(), 1).begin_if_due(store.owner, store.full.make_contiguous());
-    let replay = checkpoint::load(&store.folder, store.owner, &Vec::from_iter(1..=36)).unwrap();
+    let replay = checkpoint::load(&*store.folder, store.owner, &Vec::from_iter(1..=36)).unwrap();
     assert_eq!(replay.full.len(), 33);
 }
 
@@ -257,12 +265,12 @@ fn one_write_moves_a_bounded_number_of_bytes() {
 
 #[test]
 fn moved_batch_does_not_create_a_log() {
-    let (_directory, mut store) = booted();
+    let (directory, mut store) = booted();
     let mut writing = LogWrites::default();
     writing.moved(PARTITION, batch(0));
     store.append_with(&WriteBatch::default(), writing).unwrap();
     assert!(!store.index.is_in_use(1));
-    let durable = Store::open(store.folder.share(), &owner(), 8).unwrap().recover().unwrap();
+    let durable = SegmentStorage::open(system_folder(&directory), &owner(), 8).unwrap().recover().unwrap();
     assert!(durable.logs.get(PARTITION).is_none());
 }
 
@@ -276,8 +284,8 @@ fn discarding_a_segment_ignores_only_a_missing_file() {
 
 #[test]
 fn salvage_fails_without_records_or_if_a_segment_cannot_be_opened() {
-    let (directory, store) = booted();
-    let salvage = |prefix| Salvage::read(store.folder.share(), &owner(), prefix).err();
+    let (directory, _store) = booted();
+    let salvage = |prefix| Salvage::read(system_folder(&directory), &owner(), prefix).err();
     assert_eq!(salvage(""), None);
     assert!(matches!(salvage("damaged.1."), Some(StorageError::Open { .. })));
     fs::create_dir(directory.path().join(segment_name(2))).unwrap();

@@ -14,8 +14,7 @@ use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::storage::block_device::Device;
 use rivven_sim::storage::database_suite::{DatabaseRig, Directory, commits_are_atomic};
 use rivven_sim::workload::app::{Application, Call, Ticket};
-use rivven_sim::world::pure::World;
-use rivven_sim::world::{Options, Report};
+use rivven_sim::world::{Options, Report, pure};
 use rivven_sqlite::api::{Outcome, Sql, Value};
 use rivven_sqlite::bank::{self, ACCOUNTS, MIGRATIONS, TOTAL};
 use rivven_sqlite::store::{FILE, Store};
@@ -83,7 +82,7 @@ impl Application for Bank {
 }
 
 fn run(seed: u64, bank: Bank) -> Report {
-    World::new(Scenario::draw(seed, WorldKind::Pure), bank, Options::default()).run()
+    pure::run(Scenario::draw(seed, WorldKind::Pure), bank, Options::default())
 }
 
 fn seeds() -> Range<u64> {

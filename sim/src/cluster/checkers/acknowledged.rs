@@ -4,8 +4,8 @@
 //! twice, since no two commands are equal.
 
 use super::{Rule, StateMachineSafety, Verdict, broken};
-use crate::cluster::workload::app::Call;
-use crate::cluster::workload::history::{History, Outcome};
+use crate::cluster::app::Call;
+use crate::cluster::app::history::{History, Outcome};
 
 /// The rule. It works on the history of the clients.
 pub struct Acknowledged;
@@ -40,7 +40,7 @@ impl Acknowledged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::workload::app::Ticket;
+    use crate::cluster::app::Ticket;
     use bytes::Bytes;
     use rivven_cluster::id::LogIndex;
 

@@ -8,8 +8,8 @@ use rivven_cluster::primitives::to_u64;
 use super::liveness::{Liveness, judged, lacks_session};
 use super::service::{CallReport, Needs, Service};
 use super::{Checkers, Exemption, Rule, broken};
+use crate::cluster::app::history::History;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::history::History;
 
 /// Most elections that a healthy quorum may hold while it is judged: a resignation, and the return of a preferred voter.
 const ELECTIONS_MAX: u64 = 3;

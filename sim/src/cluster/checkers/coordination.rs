@@ -27,10 +27,10 @@ use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Found, Times, Transactions};
 use super::watches::{Watched, Watches};
 use super::{Verdict, groups};
+use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
+use crate::cluster::app::{Executed, SessionEnd, Ticket};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::app::{Executed, SessionEnd, Ticket};
-use crate::cluster::workload::coordination::{LIFETIME_MAX, is_transaction, transaction_in};
 
 /// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
 /// disk holds back the entry before it.
@@ -368,7 +368,7 @@ mod tests {
     use rivven_cluster::raft::Position;
     use rivven_cluster::session::{ClusterTime, Proposal, Ticket};
 
-    use crate::cluster::workload::app::Recorded;
+    use crate::cluster::app::Recorded;
 
     /// Entries from index 2 on, each with its time in seconds. They raise the feature level, and open a session at
     /// index 4, which ends at index 8.

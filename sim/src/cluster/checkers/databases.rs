@@ -10,9 +10,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateGap, StateMachine};
 
 use super::{Rule, Verdict, broken};
+use crate::cluster::app::Application;
+use crate::cluster::app::recorded::Change;
 use crate::cluster::storage::block_device::Device;
-use crate::cluster::workload::app::Application;
-use crate::cluster::workload::recorded::Change;
 
 /// What a database holds.
 #[derive(Debug, PartialEq)]

@@ -14,8 +14,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::{Rule, Verdict, broken};
+use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
-use crate::cluster::workload::app::Application;
 
 /// Time in which no founder restarts. One that has does not know that its cluster is new.
 const UNDISTURBED: Duration = Duration::from_millis(1500);

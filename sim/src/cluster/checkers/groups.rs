@@ -16,8 +16,8 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Records, Rule, Verdict, broken};
-use crate::cluster::workload::formats::GROUP;
-use crate::cluster::workload::names::FIRST_TOPIC;
+use crate::cluster::app::formats::GROUP;
+use crate::cluster::app::names::FIRST_TOPIC;
 
 /// Something that a member of the group reports.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::{Rule, Verdict, broken};
-use crate::cluster::workload::app::SessionEnd;
+use crate::cluster::app::SessionEnd;
 
 /// Number of the kind of entry that opens a session.
 const OPENS: u32 = 2;

@@ -2,8 +2,8 @@
 
 use core::ops::Range;
 
-use crate::cluster::workload::app::Application;
-use crate::cluster::workload::history::{History, Operation, Outcome};
+use crate::cluster::app::Application;
+use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::kit::linearizability::{RegisterCall, Undecided, linearizable_calls};
 use crate::kit::rule::Verdict;
 

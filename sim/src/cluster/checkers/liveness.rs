@@ -6,9 +6,9 @@
 use rivven_cluster::ClientError;
 
 use super::{Rule, Verdict, broken};
+use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::history::{History, Operation, Outcome};
 use crate::kit::runtime::MILLISECOND;
 
 /// The rule. It works on the history of the clients.
@@ -68,7 +68,7 @@ pub(super) fn lacks_session(operation: &Operation) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::workload::app::{Call, Ticket};
+    use crate::cluster::app::{Call, Ticket};
     use bytes::Bytes;
     use rivven_cluster::id::LogIndex;
 

@@ -15,7 +15,7 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
-use crate::cluster::workload::recorded::INJECTED;
+use crate::cluster::app::recorded::INJECTED;
 
 /// Shortest time between two attempts to restore a snapshot.
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);

@@ -15,9 +15,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::{Rule, StateMachineSafety, Verdict, broken};
-use crate::cluster::workload::app::{Application, Call, Executed, Ticket};
-use crate::cluster::workload::coordination::is_transaction;
-use crate::cluster::workload::history::{History, Operation, Outcome};
+use crate::cluster::app::formats::is_transaction;
+use crate::cluster::app::history::{History, Operation, Outcome};
+use crate::cluster::app::{Application, Call, Executed, Ticket};
 
 /// The rule. It works on the history of the clients and the applied commands.
 pub struct Oracle;

@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn records_deleted_by_age_must_be_old_enough() {
         let kept = Retention { bytes: None, seconds: Some(60) };
-        let said = BTreeMap::from([(TOPIC, BTreeMap::from([(1, kept)]))]);
+        let said = SortedMap::from([(TOPIC, SortedMap::from([(1, kept)]))]);
         let retained = Retained { said, ..Retained::default() };
         let allows = |age| retained.allows(1, TOPIC, 1, 0, Some(Duration::from_secs(age)));
         assert!(allows(60) && !allows(50));

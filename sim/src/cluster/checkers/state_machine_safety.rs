@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::transactions::{is_answer_of_first_release, is_too_early};
 use super::{Rule, Verdict, broken};
-use crate::cluster::workload::app::{Application, Call, Executed, Ticket};
-use crate::cluster::workload::history::Operation;
+use crate::cluster::app::history::Operation;
+use crate::cluster::app::{Application, Call, Executed, Ticket};
 use crate::kit::report::brief;
 
 /// Remembers the commands that were applied.

@@ -1,8 +1,10 @@
 //! Observes runs: coverage marks, and recordings of nodes.
 
 pub mod coverage;
+#[cfg(feature = "cluster")]
 pub mod features;
 pub(crate) mod questions;
+#[cfg(feature = "cluster")]
 pub mod recording;
 
 // The path in earlier releases.

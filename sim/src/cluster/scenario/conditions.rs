@@ -12,7 +12,7 @@ pub enum Program {
     /// The key-value store alone.
     #[default]
     Map,
-    /// The key-value store next to the second release of a typed [ledger](crate::cluster::workload::ledger).
+    /// The key-value store next to the second release of a typed [ledger](crate::cluster::app::ledger).
     Ledger,
     /// The same, after a rolling upgrade from the first release.
     LedgerUpgrade,

@@ -3,8 +3,9 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use crate::cluster::app::Application;
+use crate::cluster::app::erased::Erased;
 use crate::cluster::scenario::Scenario;
-use crate::cluster::workload::app::Application;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::pure::World;
 use crate::cluster::world::{Options, contain};
@@ -22,20 +23,21 @@ pub fn ask<A: Application>(
     end: Duration,
     question: &Question,
 ) -> Answer {
-    search(end, question, &|at, draw| breaks(scenario, app, rule, at, draw, &question.ignored))
+    search(end, question, &|at, draw| {
+        breaks(scenario, &|| Erased::new(app()), rule, at, draw, &question.ignored)
+    })
 }
 
-/// Calls [`ask`] with the built-in application, so that the caller does not compile the world again.
+/// Calls [`ask`] with the built-in application.
 #[must_use]
-#[inline(never)]
 pub fn ask_built_in(scenario: &Scenario, rule: Rule, end: Duration, question: &Question) -> Answer {
     ask(scenario, &|| DefaultApp::new(&scenario.shape), rule, end, question)
 }
 
 /// Checks that the run breaks the rule when its random draws change at the time `at`. `draw` numbers the attempt.
-fn breaks<A: Application>(
+fn breaks<'a>(
     scenario: &Scenario,
-    app: &(impl Fn() -> A + Sync),
+    app: &dyn Fn() -> Erased<'a>,
     rule: Rule,
     at: Duration,
     draw: u64,

@@ -7,11 +7,11 @@ use std::sync::Mutex;
 use rivven_cluster::primitives::lock;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::app::history::Counts;
 use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::observe::features::{Feature, Meetings};
 use crate::cluster::scenario::{Scenario, WorldKind};
-use crate::cluster::workload::history::Counts;
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind, Window};
 pub use crate::kit::search::{COVERING_SEEDS, each_seed};

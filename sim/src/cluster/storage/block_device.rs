@@ -11,7 +11,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+#[cfg(feature = "cluster")]
 use redb::StorageBackend;
+#[cfg(feature = "cluster")]
 use rivven_cluster::driver::{Owner, RedbStorage, StorageError};
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
@@ -205,6 +207,7 @@ impl Device {
     /// # Errors
     ///
     /// The error of the store.
+    #[cfg(feature = "cluster")]
     pub fn make(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
         if !lock(&self.disk).now().seen().is_empty() {
             return Ok(());
@@ -290,6 +293,7 @@ impl Device {
     }
 }
 
+#[cfg(feature = "cluster")]
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
         Ok(to_u64(self.reachable()?.now().seen().len()))

@@ -3,6 +3,7 @@
 pub mod block_device;
 pub mod busy_disk;
 pub mod content;
+#[cfg(feature = "cluster")]
 pub mod database_suite;
 pub mod folder;
 pub mod offline;
@@ -11,5 +12,6 @@ pub(crate) mod resumed;
 pub mod suite;
 
 // The path in earlier releases.
+#[cfg(feature = "cluster")]
 #[doc(hidden)]
 pub use crate::components::stores as threads;

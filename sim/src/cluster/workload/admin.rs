@@ -11,7 +11,7 @@ use rivven_cluster::partition::planning;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
 
-use crate::cluster::workload::names::FIRST_TOPIC;
+use crate::cluster::app::names::FIRST_TOPIC;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum number of topics, besides the large one.

@@ -25,9 +25,9 @@ use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Wa
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::ledger::{Ledger, Query};
 use super::records;
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::checkers::{Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::{Program, Traffic};

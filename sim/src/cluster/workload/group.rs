@@ -19,10 +19,10 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
-use super::formats::{GROUP, PREFIX};
-use super::names::FIRST_TOPIC;
 use super::records::{open_manager, report_records};
 use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use crate::cluster::app::formats::{GROUP, PREFIX};
+use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{Delivery, Needs, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;

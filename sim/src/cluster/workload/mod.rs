@@ -16,7 +16,6 @@
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
-mod alarms;
 pub mod app;
 mod backups;
 mod calls;
@@ -25,22 +24,17 @@ pub mod coordination;
 pub mod default_app;
 pub(crate) mod embedder;
 mod evictions;
-pub(crate) mod formats;
 mod generator;
 pub mod group;
-pub mod history;
 mod hoarder;
-pub mod ledger;
-mod marks;
 mod monitor;
-pub(crate) mod names;
 mod operator;
 mod procedures;
 pub(crate) mod programs;
-pub(crate) mod recorded;
 pub mod records;
 pub(crate) mod stage;
 mod suspensions;
 pub(crate) mod tenants;
-mod ticket;
 pub mod upgrades;
+
+pub use super::app::{history, ledger};

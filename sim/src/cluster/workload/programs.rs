@@ -6,13 +6,13 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
-use super::app::Application;
 use super::generator::{self, Role};
 use super::stage::{Actor, Phase, WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::{
     backups, coordination, embedder, evictions, group, hoarder, monitor, operator, procedures, records,
     suspensions, tenants,
 };
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::scenario::shape::{NEVER, Shape};
 use crate::cluster::scenario::{Scenario, WorldKind};

@@ -17,8 +17,8 @@ use rivven_cluster::{Client, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::formats::{FORMAT, ordered_value};
 use super::stage::{Actor, Phase, WorkloadEvent};
+use crate::cluster::app::formats::{FORMAT, ordered_value};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;

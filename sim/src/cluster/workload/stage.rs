@@ -20,7 +20,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::formats::LIFETIME_MAX;
+use crate::cluster::app::formats::LIFETIME_MAX;
 use crate::cluster::checkers::{
     CallReport, Checkers, Claim, ClientResponse, Delivery, Exemption, Observation, Rule,
 };

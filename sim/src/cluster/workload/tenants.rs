@@ -19,9 +19,9 @@ use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::session::{Proposal, Ticket};
 use rivven_cluster::state_machine::StateMachine as _;
 
-use super::app::Application;
-use super::names::{KEYS, PROGRAMS};
 use super::stage::{Actor, Phase};
+use crate::cluster::app::Application;
+use crate::cluster::app::names::{KEYS, PROGRAMS};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};

@@ -8,10 +8,10 @@ use rivven_cluster::state_machine::{DatabaseError, StateMachine, Stored};
 use rivven_cluster::time::WallSeconds;
 
 use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
+use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::offline::{Copy, Held, power_loss};
-use crate::cluster::workload::app::Application;
 
 /// Returns whether the last release of an application keeps its state on disk.
 pub(super) fn is_on_disk(app: &impl Application) -> bool {

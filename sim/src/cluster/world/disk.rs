@@ -17,7 +17,6 @@ use rivven_cluster::time::WallSeconds;
 use super::decay::Decay;
 use super::listing::Listing;
 use super::stored::{Image, InterruptedWrite, Stored, StoredDisk};
-use crate::cluster::releases::protocol::Files;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
@@ -80,6 +79,9 @@ impl NodeDisk {
     pub(super) fn new(store: Store) -> NodeDisk {
         let log = match store {
             Store::Batches => LogDisk::Batches(Box::default()),
+            #[cfg(not(feature = "cluster"))]
+            Store::Redb => unreachable!("an application runs on the segment log"),
+            #[cfg(feature = "cluster")]
             Store::Redb => LogDisk::Stored(Box::new(StoredDisk::<Device>::empty())),
             Store::Segments => LogDisk::Stored(Box::new(StoredDisk::<SimFolder>::empty())),
         };
@@ -265,10 +267,10 @@ impl NodeDisk {
     }
 
     /// Returns the files of a segment log. Other disks have none.
-    pub(super) fn files(&self) -> Files {
+    pub(super) fn files(&self) -> Vec<(String, Vec<u8>)> {
         match self.image() {
             Image::Files(files) => files.to_files(),
-            Image::Durable(_) | Image::Blocks(_) => Files::default(),
+            Image::Durable(_) | Image::Blocks(_) => Vec::new(),
         }
     }
 
@@ -277,7 +279,7 @@ impl NodeDisk {
     }
 
     /// Replaces the files of a segment log. The process must have ended.
-    pub(super) fn replace_files(&mut self, files: Files) {
+    pub(super) fn replace_files(&mut self, files: Vec<(String, Vec<u8>)>) {
         self.replace(Image::Files(folder::Image::of_files(files)));
     }
 

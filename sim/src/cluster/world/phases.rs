@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use rivven_cluster::raft::BIRTH;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Liveness, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::history::History;
 use crate::cluster::workload::stage::{Phase, WorldHandle};
 
 /// Interval between the checks whether a phase can end, in milliseconds.

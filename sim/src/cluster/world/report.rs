@@ -4,11 +4,11 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::observe::recording::Recordings;
 use crate::cluster::releases::Release;
-use crate::cluster::workload::history::History;
 use crate::kit::faults::Effects;
 use crate::kit::report::SharedPicture;
 

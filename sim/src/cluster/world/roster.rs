@@ -14,11 +14,11 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::identities::node_id;
 use super::names::Names;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Checkers;
 use crate::cluster::faults::lost_nodes;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::app::Application;
 use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 

@@ -1,9 +1,11 @@
 //! A production store on a simulated medium, used as the disk of a node.
 
 use bytes::Bytes;
+#[cfg(feature = "cluster")]
+use rivven_cluster::driver::RedbStorage;
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
 use rivven_cluster::driver::{
-    Owner, ReadOnly, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
+    Owner, ReadOnly, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
@@ -374,6 +376,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
     }
 }
 
+#[cfg(feature = "cluster")]
 impl Medium for Device {
     type Store = RedbStorage;
 

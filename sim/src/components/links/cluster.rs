@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::disk::Medium;
 use super::wire::Wire;
+use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::identities::{credentials, node_id};
 use crate::kit::quic::clock::{SimWall, WALL};
 use crate::kit::quic::entropy::provider;
@@ -155,7 +156,7 @@ impl Cluster {
         let operator = credentials(Caller::Operator, 0);
         let node = RaftNode::start_simulated(
             builder,
-            parts,
+            with_boxed_disk(parts),
             sockets,
             operator,
             tokio::spawn,

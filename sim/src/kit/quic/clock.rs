@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Sets the simulated time of this thread, in nanoseconds. turmoil's time no longer counts on it.
-#[cfg(feature = "cluster")]
+#[cfg(feature = "application")]
 pub(crate) fn set_sim_nanos(now: u64) {
     TIME.set(Some(now));
 }

@@ -72,7 +72,7 @@ impl Datagrams {
     }
 
     /// Drops the process of the host at `address` without letting it send, and frees all ports of that host.
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "application")]
     pub(crate) fn end_process(&self, address: IpAddr, drop_process: impl FnOnce()) {
         lock(&self.post).is_muted = true;
         drop_process();

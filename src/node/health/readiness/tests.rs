@@ -162,12 +162,12 @@ fn learner_forgets_a_silent_leader() {
     let leader = Some(id(cluster.leader()));
     for _ in 0..1000 {
         cluster.pass(STEP);
-        assert_eq!(cluster.nodes[&4].cx.leader(), leader);
+        assert_eq!(cluster.nodes[&4].core.cx.leader(), leader);
     }
     cluster.loses = Box::new(|to, _| to == 4);
     cluster.pass(SECOND);
     assert_eq!(cluster.nodes[&4].status().raft.unwrap().leader, None);
     cluster.loses = Box::new(|_, _| false);
     cluster.pass(SECOND);
-    assert_eq!(cluster.nodes[&4].cx.leader(), leader);
+    assert_eq!(cluster.nodes[&4].core.cx.leader(), leader);
 }

@@ -18,7 +18,7 @@ fn listing(number: u64, token: u64) -> Listing {
 }
 
 fn announce(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
-    node.handle(node.cx.now, Input::Message { from: id(from), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(from), message });
     let outputs = settle(node);
     catch_up(node);
     outputs
@@ -42,7 +42,7 @@ fn joining_node_is_listed_then_added_then_sent_a_newer_snapshot() {
     catch_up(&mut node);
     let hello = || says(7, 5, Life::New, None);
     assert_eq!(notices(&announce(&mut node, 7, hello())), [Notice::Noted { begins: None }]);
-    assert_eq!(node.cx.cluster_state.directory().find(id(7)), Some(&listing(7, 5)));
+    assert_eq!(node.core.cx.cluster_state.directory().find(id(7)), Some(&listing(7, 5)));
     assert!(!node.membership().unwrap().contains(id(7)));
     announce(&mut node, 7, hello());
     assert!(node.membership().unwrap().learners().contains(&id(7)));
@@ -84,7 +84,7 @@ fn leader_of_three() -> Node<KeyValue> {
 /// A third voter, so that there is a majority without it.
 fn with_third_voter(node: &mut Node<KeyValue>) {
     for step in [Step::AddLearner(id(3)), Step::Promote(id(3))] {
-        node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+        node.core.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
         settle(node);
         catch_up(node);
     }
@@ -108,19 +108,19 @@ fn a_member_with_a_damaged_disk_is_suspended_once_it_confirms_the_damage() {
     assert!(node.membership().unwrap().suspended().contains_key(&id(3)));
     // Back only in a later term: this leader hands over instead.
     announce(&mut node, 3, says(3, 5, Life::Damaged, None));
-    assert!(node.cx.raft.as_ref().unwrap().is_handing_over());
+    assert!(node.core.cx.raft.as_ref().unwrap().is_handing_over());
 }
 
 #[test]
 fn snapshot_holds_membership_as_of_its_index() {
     let mut node = leader();
     catch_up(&mut node);
-    node.state.snapshots.is_wanted = true;
-    node.consider_snapshot();
+    node.core.state.snapshots.is_wanted = true;
+    node.core_mut().consider_snapshot();
     while node.poll().is_some() {}
     let state = node.take_job().unwrap().write();
     with_third_voter(&mut node);
-    node.handle(node.cx.now, Input::SnapshotBuilt(state));
+    node.handle(node.core.cx.now, Input::SnapshotBuilt(state));
     let saved = core::iter::from_fn(|| node.poll()).find_map(|output| match output {
         Output::SaveSnapshot(snapshot) => Some(snapshot),
         _ => None,
@@ -136,7 +136,7 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
         announce(&mut node, 7, says(7, 5, Life::New, None));
     }
     let review = |node: &mut Node<KeyValue>| {
-        let at = node.cx.now + node.cx.config.timing.election_timeout.start;
+        let at = node.core.cx.now + node.core.cx.config.timing.election_timeout.start;
         node.handle_timeout(at);
         settle(node);
     };
@@ -144,17 +144,17 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     catch_up(&mut node);
     let promote = vec![Step::Promote(id(7))];
     assert_eq!(
-        node.state.tracker.judge(&node.cx, &node.state.proposals, &Change::Steps(promote)),
+        node.core.state.tracker.judge(&node.core.cx, &node.core.state.proposals, &Change::Steps(promote)),
         Err(Rejection::NotCaughtUp(id(7)))
     );
     let last = node.indexes().unwrap().last;
     let body = Body::AppendAccepted { index: last, commit: LogIndex::new(1) };
     let message = Message::Raft(raft::Message { to: id(1), term: node.standing().unwrap().term, body });
-    node.handle(node.cx.now, Input::Message { from: id(7), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(7), message });
     settle(&mut node);
     review(&mut node);
     catch_up(&mut node);
-    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.state.tracker);
+    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.core.state.tracker);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn only_operators_change_members_but_a_node_may_leave() {
     let mut node = leader_of_three();
     let mut ask = |from, steps: Vec<Step>| {
         let request = crate::node::Request::ChangeMembers(steps);
-        node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from, request });
+        node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from, request });
         let outputs = settle(&mut node);
         outputs.into_iter().find_map(|output| match output {
             Output::Reply { reply, .. } => Some(reply),
@@ -180,7 +180,7 @@ fn only_operators_change_members_but_a_node_may_leave() {
 fn sole_voter_steps_down_so_suspended_learner_can_rejoin_in_later_term() {
     let mut node = leader();
     catch_up(&mut node);
-    node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Demote(id(2))) });
+    node.core.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Demote(id(2))) });
     settle(&mut node);
     catch_up(&mut node);
     let damaged = |proves| says(2, 5, Life::Damaged, proves);
@@ -189,13 +189,13 @@ fn sole_voter_steps_down_so_suspended_learner_can_rejoin_in_later_term() {
     told_by_2(&mut node, damaged(Some(question)));
     assert!(node.membership().unwrap().suspended().contains_key(&id(2)));
     told_by_2(&mut node, damaged(None));
-    assert!(!node.cx.leads(), "no other voter could take over");
+    assert!(!node.core.cx.leads(), "no other voter could take over");
     node.handle_timeout(node.deadline().unwrap());
     settle(&mut node);
-    let until = node.cx.now + node.cx.config.timing.election_timeout.end * 2;
+    let until = node.core.cx.now + node.core.cx.config.timing.election_timeout.end * 2;
     node.handle_timeout(until);
     settle(&mut node);
-    assert!(node.cx.leads());
+    assert!(node.core.cx.leads());
     for _ in 0..2 {
         told_by_2(&mut node, damaged(None));
     }
@@ -208,7 +208,7 @@ fn a_node_with_the_log_of_another_cluster_is_rejected() {
     catch_up(&mut node);
     let outputs = announce(&mut node, 7, says(7, 5, Life::Member, None));
     assert!(matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })]), "{outputs:?}");
-    assert_eq!(node.cx.cluster_state.directory().find(id(7)), None);
+    assert_eq!(node.core.cx.cluster_state.directory().find(id(7)), None);
 }
 
 fn is_put_out(outputs: &[Output]) -> bool {
@@ -250,7 +250,7 @@ fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     use crate::node::LinkState;
     let mut node = start(formed(), Instant::ORIGIN);
     let name = "node2:9093".parse().unwrap();
-    node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
+    node.handle(node.core.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
     settle(&mut node);
     let at = raft::Position { index: LogIndex::new(2), term: crate::base::id::Term::new(2) };
     let content = raft::Content::Change(Change::one(Step::Remove(id(2))));
@@ -270,7 +270,7 @@ fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     assert!(!messages(&outputs).contains(&&told), "a crash would make this node forget it");
     let batch = written.expect("the commit index is written");
     assert_eq!(batch.hard_state.map(|hard_state| hard_state.commit), Some(at.index));
-    node.handle(node.cx.now, Input::Written(batch.id));
+    node.handle(node.core.cx.now, Input::Written(batch.id));
     assert!(messages(&settle(&mut node)).contains(&&told));
 }
 
@@ -279,14 +279,14 @@ fn acknowledge(node: &mut Node<KeyValue>, from: u64) {
     let last = node.indexes().unwrap().last;
     let body = Body::AppendAccepted { index: last, commit: LogIndex::new(1) };
     let message = Message::Raft(raft::Message { to: id(1), term: node.standing().unwrap().term, body });
-    node.handle(node.cx.now, Input::Message { from: id(from), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(from), message });
 }
 
 /// Time passes in which node 2 is up, and so are these.
 fn pass(node: &mut Node<KeyValue>, time: Duration, others: &[u64]) {
-    let until = node.cx.now + time;
-    while node.cx.now < until {
-        node.handle_timeout(node.cx.now + Duration::from_millis(20));
+    let until = node.core.cx.now + time;
+    while node.core.cx.now < until {
+        node.handle_timeout(node.core.cx.now + Duration::from_millis(20));
         settle(node);
         catch_up(node);
         for from in others {
@@ -298,7 +298,7 @@ fn pass(node: &mut Node<KeyValue>, time: Duration, others: &[u64]) {
 
 fn change(node: &mut Node<KeyValue>, steps: Vec<Step>) -> Vec<Output> {
     let request = crate::node::Request::ChangeMembers(steps);
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     settle(node)
 }
 
@@ -322,7 +322,7 @@ fn successors(outputs: &[Output]) -> Vec<NodeId> {
 
 /// A fourth member, which stands by.
 fn with_standby(node: &mut Node<KeyValue>) {
-    decide(&mut node.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
+    decide(&mut node.core.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
     commit(node, Step::AddLearner(id(4)));
     assert!(node.membership().unwrap().learners().contains(&id(4)));
 }
@@ -330,14 +330,14 @@ fn with_standby(node: &mut Node<KeyValue>) {
 #[test]
 fn unresponsive_standby_is_not_promoted_automatically_or_manually() {
     let mut node = leader();
-    node.cx.config.limits.replace_after = Duration::from_secs(5);
+    node.core.cx.config.limits.replace_after = Duration::from_secs(5);
     catch_up(&mut node);
     with_third_voter(&mut node);
     with_standby(&mut node);
     pass(&mut node, Duration::from_secs(2), &[3, 4]);
     // There are no writes, so both have all there is.
     pass(&mut node, Duration::from_secs(8), &[]);
-    assert!(node.cx.leads());
+    assert!(node.core.cx.leads());
     let membership = node.membership().unwrap();
     assert!(membership.removed().is_empty(), "a dead node took the place of a dead one: {membership:?}");
     let refused = rejection(&change(&mut node, vec![Step::Promote(id(4))]));
@@ -369,7 +369,7 @@ fn departing_leader_replaced_by_learners_completes_the_change() {
     pass(&mut node, Duration::from_secs(1), &[4]);
     let membership = node.membership().unwrap();
     assert!(!membership.is_joint() && membership.voters().iter().eq([&id(4)]), "{membership:?}");
-    assert!(!node.cx.leads(), "it is out");
+    assert!(!node.core.cx.leads(), "it is out");
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn a_voter_that_was_demoted_stays_a_learner_until_it_is_promoted() {
     catch_up(&mut node);
     pass(&mut node, Duration::from_secs(1), &[3]);
     assert!(!is_learner(&node));
-    assert_eq!(node.cx.cluster_state.directory().find(id(3)), Some(&listing(3, 0)));
+    assert_eq!(node.core.cx.cluster_state.directory().find(id(3)), Some(&listing(3, 0)));
 }
 
 #[test]
@@ -406,7 +406,7 @@ fn a_demotion_is_in_the_directory_before_it_is_in_the_membership() {
     settle(&mut node);
     assert!(node.membership().unwrap().voters().contains(&id(3)));
     assert!(
-        !node.cx.cluster_state.directory().find(id(3)).unwrap().votes,
+        !node.core.cx.cluster_state.directory().find(id(3)).unwrap().votes,
         "the next leader knows what was decided"
     );
 }
@@ -417,14 +417,14 @@ fn node_added_as_learner_stays_learner_regardless_of_its_config() {
     catch_up(&mut node);
     let address = "node7:9093".parse().unwrap();
     let request = crate::node::Request::AddMember { node: id(7), address, votes: false };
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     settle(&mut node);
     catch_up(&mut node);
     for _ in 0..3 {
         announce(&mut node, 7, says(7, 5, Life::New, None));
     }
     assert_eq!(
-        node.cx.cluster_state.directory().find(id(7)),
+        node.core.cx.cluster_state.directory().find(id(7)),
         Some(&Listing { votes: false, ..listing(7, 5) })
     );
     pass(&mut node, Duration::from_secs(2), &[7]);
@@ -437,7 +437,7 @@ fn leadership_is_transferred_only_to_voters() {
     catch_up(&mut node);
     with_standby(&mut node);
     let request = crate::node::Request::HandOver { to: Some(id(4)) };
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
 }
 
@@ -445,20 +445,20 @@ fn leadership_is_transferred_only_to_voters() {
 fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
-    node.cx.note_fetch(id(2));
-    node.state.tracker.hand_over_to_best(&mut node.cx);
+    node.core.cx.note_fetch(id(2));
+    node.core.state.tracker.hand_over_to_best(&mut node.core.cx);
     assert_eq!(successors(&settle(&mut node)), []);
-    assert!(node.cx.leads());
+    assert!(node.core.cx.leads());
 }
 
 #[test]
 fn leader_never_retires_itself() {
     let mut node = leader_of_three();
-    node.cx.now = Instant::ORIGIN + silence() * 2;
+    node.core.cx.now = Instant::ORIGIN + silence() * 2;
     for member in [2, 3] {
-        node.state.tracker.hear(&node.cx, id(member));
+        node.core.state.tracker.hear(&node.core.cx, id(member));
     }
-    assert_eq!(node.state.tracker.retire(&node.cx, id(1), id(3)), None);
+    assert_eq!(node.core.state.tracker.retire(&node.core.cx, id(1), id(3)), None);
 }
 
 #[test]
@@ -466,7 +466,14 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
     let mut node = leader();
     catch_up(&mut node);
     let (request, address) = (RequestId::new(1), listing(7, 5).address);
-    node.state.tracker.add_member(&mut node.cx, &node.state.proposals, request, id(7), address, true);
+    node.core.state.tracker.add_member(
+        &mut node.core.cx,
+        &node.core.state.proposals,
+        request,
+        id(7),
+        address,
+        true,
+    );
     pass(&mut node, Duration::from_secs(2), &[7]);
     assert!(node.membership().unwrap().learners().contains(&id(7)));
     announce(&mut node, 7, says(7, 5, Life::Member, None));
@@ -477,20 +484,20 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
 #[test]
 fn suspension_waits_while_a_voter_of_the_quorum_fetches_its_state() {
     let mut node = leader_of_three();
-    node.cx.note_fetch(id(2));
+    node.core.cx.note_fetch(id(2));
     let outputs = announce(&mut node, 3, says(3, 5, Life::Damaged, None));
     assert_eq!(notices(&outputs), [Notice::Noted { begins: None }]);
 }
 
 fn commit(node: &mut Node<KeyValue>, step: Step) {
-    node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+    node.core.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
     settle(node);
     catch_up(node);
 }
 
 fn leader_of_three_at(level: u16) -> Node<KeyValue> {
     let mut node = elected(start(formed_at(level), Instant::ORIGIN));
-    node.cx.config.limits.replace_after = Duration::from_secs(3);
+    node.core.cx.config.limits.replace_after = Duration::from_secs(3);
     catch_up(&mut node);
     with_third_voter(&mut node);
     node
@@ -501,7 +508,7 @@ fn suspend_third(node: &mut Node<KeyValue>) {
     let outputs = announce(node, 3, says(3, 5, Life::Damaged, None));
     let [Notice::Prove(question)] = notices(&outputs)[..] else { panic!("{outputs:?}") };
     announce(node, 3, says(3, 5, Life::Damaged, Some(question)));
-    assert!(is_suspended(&node.cx, id(3)));
+    assert!(is_suspended(&node.core.cx, id(3)));
 }
 
 #[test]
@@ -509,16 +516,16 @@ fn standby_replaces_a_suspended_voter_however_it_was_listed() {
     for listed in [Some(true), Some(false), None] {
         let mut node = leader_of_three_at(6);
         if let Some(votes) = listed {
-            decide(&mut node.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
+            decide(&mut node.core.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
             pass(&mut node, Duration::from_millis(20), &[]);
         }
         with_standby(&mut node);
         suspend_third(&mut node);
         pass(&mut node, Duration::from_secs(2), &[4]);
-        assert!(is_suspended(&node.cx, id(3)));
+        assert!(is_suspended(&node.core.cx, id(3)));
         pass(&mut node, Duration::from_secs(2), &[4]);
         assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from([1, 2, 4].map(id)), "{listed:?}");
-        assert_eq!(node.cx.listed(id(3)), None);
+        assert_eq!(node.core.cx.listed(id(3)), None);
     }
 }
 
@@ -530,7 +537,7 @@ fn standby_does_not_replace_a_suspended_learner() {
         commit(&mut node, Step::Demote(id(3)));
         suspend_third(&mut node);
         pass(&mut node, Duration::from_secs(4), &[4]);
-        assert!(is_suspended(&node.cx, id(3)), "level {level}");
+        assert!(is_suspended(&node.core.cx, id(3)), "level {level}");
     }
 }
 
@@ -542,7 +549,7 @@ fn demotion_outlasts_a_suspension_from_level_6() {
         change(&mut node, vec![Step::Demote(id(3))]);
         catch_up(&mut node);
         suspend_third(&mut node);
-        assert_eq!(listing_of(&node.cx, id(3), &listing(3, 5)), Listing { votes, ..listing(3, 5) });
+        assert_eq!(listing_of(&node.core.cx, id(3), &listing(3, 5)), Listing { votes, ..listing(3, 5) });
     }
 }
 
@@ -558,7 +565,7 @@ fn member_is_not_listed_behind_its_removal() {
             change(&mut node, vec![Step::Remove(id(3))]);
         }
         announce(&mut node, 3, says(3, 0, Life::Member, None));
-        assert!(node.cx.was_removed(id(3)));
-        assert_eq!(node.cx.listed(id(3)), None, "it would never register for a higher feature level");
+        assert!(node.core.cx.was_removed(id(3)));
+        assert_eq!(node.core.cx.listed(id(3)), None, "it would never register for a higher feature level");
     }
 }

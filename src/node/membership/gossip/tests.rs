@@ -30,7 +30,7 @@ fn start_at(address: &str, durable: Durable) -> Node<KeyValue> {
         datagram_max: 1100,
     };
     let base = tests::start(Durable::default(), Instant::ORIGIN);
-    let config = Config { gossip: Some(gossip), ..base.cx.config };
+    let config = Config { gossip: Some(gossip), ..base.core.cx.config };
     Node::start(config, Seed::new(1), durable, KeyValue::default(), Instant::ORIGIN).unwrap()
 }
 
@@ -60,7 +60,7 @@ fn joins_with(node: &mut Node<KeyValue>, number: u64, metadata: Vec<u8>) -> Vec<
     };
     let question = Question::Join(Card { record, metadata });
     node.handle(
-        node.cx.now,
+        node.core.cx.now,
         Input::Gossip(swim::Input::Asked { call: CallId(1), from: id(number), question }),
     );
     settle(node)
@@ -96,11 +96,11 @@ fn node_does_not_wait_for_peer_that_gossip_declares_dead() {
     hear(&mut node, 2, raft_heartbeat());
     settle(&mut node);
     let request = Request::Query { query: bytes::Bytes::from_static(b"k") };
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(&mut node);
-    node.note_gossip(swim::Event::Suspected(id(2)));
+    node.core_mut().note_gossip(swim::Event::Suspected(id(2)));
     assert_eq!(replies(settle(&mut node)), [], "a suspicion is nothing yet");
-    node.note_gossip(swim::Event::Dead(id(2)));
+    node.core_mut().note_gossip(swim::Event::Dead(id(2)));
     let told = replies(settle(&mut node));
     assert_eq!(told, [(1, Reply::Rejected(Rejection::Unconfirmed))]);
 }
@@ -123,7 +123,7 @@ fn member_is_dialed_at_its_gossiped_address() {
 fn connected_nodes_missing_from_gossip_exchange_addresses() {
     let mut node = gossiping(formed());
     let name = "node2:9093".parse().unwrap();
-    node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
+    node.handle(node.core.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
     let introduced = |outputs: &[Output]| {
         let is_introduction =
             |output: &&Output| matches!(output, Output::Send { message: Message::Meet { .. }, .. });
@@ -135,7 +135,7 @@ fn connected_nodes_missing_from_gossip_exchange_addresses() {
 
     // Told by the other one, it asks to be let in there.
     let address = "10.0.0.2:7946".parse().unwrap();
-    node.handle(node.cx.now, Input::Message { from: id(2), message: Message::Meet { address } });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message: Message::Meet { address } });
     let outputs = settle(&mut node);
     let asks = outputs.iter().any(|output| {
         matches!(output, Output::Gossip(swim::Output::Ask { to, question: Question::Join(_), .. })
@@ -144,16 +144,16 @@ fn connected_nodes_missing_from_gossip_exchange_addresses() {
     assert!(asks, "{outputs:?}");
 
     // It is said again, until they do.
-    let until = node.cx.now + swim::Timing::LAN.heal_interval;
+    let until = node.core.cx.now + swim::Timing::LAN.heal_interval;
     let mut again = 0;
-    while node.cx.now < until {
+    while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         again += introduced(&settle(&mut node));
     }
     assert_eq!(again, 1);
     joins(&mut node, 2, "node2:9093");
-    let until = node.cx.now + swim::Timing::LAN.heal_interval;
-    while node.cx.now < until {
+    let until = node.core.cx.now + swim::Timing::LAN.heal_interval;
+    while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         assert_eq!(introduced(&settle(&mut node)), 0);
     }
@@ -168,9 +168,9 @@ fn joining_node_that_loses_contact_asks_members_known_from_gossip() {
     // A member that gossips no address is skipped.
     joins_with(&mut node, 2, Vec::new());
     joins(&mut node, 3, "node3:9093");
-    let until = node.cx.now + core::time::Duration::from_secs(2);
+    let until = node.core.cx.now + core::time::Duration::from_secs(2);
     let mut dialled = Vec::new();
-    while node.cx.now < until {
+    while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         for output in settle(&mut node) {
             if let Output::Dial(name) = output {
@@ -185,7 +185,7 @@ fn joining_node_that_loses_contact_asks_members_known_from_gossip() {
 fn leaving_node_waits_until_its_departure_is_gossiped() {
     let mut alone = gossiping(formed());
     assert!(!alone.has_left());
-    alone.handle(alone.cx.now, Input::Leave);
+    alone.handle(alone.core.cx.now, Input::Leave);
     assert!(alone.has_left(), "it is alone");
 
     let mut silent = start(formed());
@@ -196,7 +196,7 @@ fn leaving_node_waits_until_its_departure_is_gossiped() {
 
     let mut node = gossiping(formed());
     joins(&mut node, 2, "node2:9093");
-    node.handle(node.cx.now, Input::Leave);
+    node.handle(node.core.cx.now, Input::Leave);
     assert!(settle(&mut node).iter().any(is_gossip));
     assert!(!node.has_left(), "no member has heard it");
 }
@@ -216,14 +216,14 @@ fn lookups(outputs: &[Output]) -> Vec<&str> {
 fn resolves(node: &mut Node<KeyValue>, name: &str, addresses: &[&str]) -> Vec<Output> {
     let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
     let resolved = swim::Input::Resolved { name: name.parse().unwrap(), addresses };
-    node.handle(node.cx.now, Input::Gossip(resolved));
+    node.handle(node.core.cx.now, Input::Gossip(resolved));
     settle(node)
 }
 
 /// Lets time pass until the node wants a name looked up.
 fn next_lookup(node: &mut Node<KeyValue>, name: &str) {
-    let until = node.cx.now + core::time::Duration::from_secs(20);
-    while node.cx.now < until {
+    let until = node.core.cx.now + core::time::Duration::from_secs(20);
+    while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         if lookups(&settle(node)).contains(&name) {
             return;
@@ -281,7 +281,7 @@ fn node_gossips_new_address_after_dns_change() {
 fn only_the_restored_node_of_a_restored_cluster_ignores_its_seeds() {
     for (restored, uses_seeds) in [(1, false), (2, true)] {
         let mut node = start(tests::formed_at(6));
-        let state = &mut node.cx.cluster_state;
+        let state = &mut node.core.cx.cluster_state;
         let entry = ControlEntry::BeginLineage(ClusterId::new(4)).seal(state.time());
         state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
         let succession = Succession {

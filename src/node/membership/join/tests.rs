@@ -38,7 +38,7 @@ fn leaderless() -> Node<KeyValue> {
     settle(&mut node);
     for peer in [2, 3] {
         let state = LinkState::Up { node: id(peer) };
-        node.handle(node.cx.now, Input::Link { name: name(&format!("new{peer}:1")), state });
+        node.handle(node.core.cx.now, Input::Link { name: name(&format!("new{peer}:1")), state });
         settle(&mut node);
     }
     node
@@ -49,7 +49,7 @@ fn members_without_a_leader_propagate_new_addresses() {
     let mut node = leaderless();
     let listing = Listing { address: name("new2:1"), token: Token::default(), votes: true };
     let message = Message::Announce { listing, life: Life::Member, proves: None };
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     let outputs = settle(&mut node);
     let told: Vec<(NodeId, NodeId, PeerName)> = messages(&outputs)
         .into_iter()
@@ -67,12 +67,12 @@ fn members_without_a_leader_propagate_new_addresses() {
 fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
     let mut node = leaderless();
     let state = LinkState::Down { reason: "it has moved".to_owned() };
-    node.handle(node.cx.now, Input::Link { name: name("new3:1"), state });
+    node.handle(node.core.cx.now, Input::Link { name: name("new3:1"), state });
     let mut asked = Vec::new();
     for _ in 0..40 {
         let body = raft::Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() };
         let message = Message::Raft(raft::Message { to: id(1), term: BIRTH.term.next(), body });
-        let now = node.cx.now + node.cx.election_timeout() / 10;
+        let now = node.core.cx.now + node.core.cx.election_timeout() / 10;
         node.handle(now, Input::Message { from: id(3), message });
         node.handle_timeout(now);
         asked.extend(settle(&mut node).into_iter().filter_map(|output| match output {
@@ -80,7 +80,7 @@ fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
             _ => None,
         }));
     }
-    assert_eq!(node.cx.leader(), Some(id(3)));
+    assert_eq!(node.core.cx.leader(), Some(id(3)));
     assert_eq!(asked.first(), Some(&Peer::Address(name("new2:1"))));
 }
 
@@ -88,11 +88,11 @@ fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
 fn address_of_a_member_is_dialed_again_if_an_unknown_node_answers() {
     let mut node = leaderless();
     let listing = Listing { address: name("new3:1"), token: Token::default(), votes: true };
-    let entry = seal_listing(node.cx.cluster_time(), id(3), listing);
-    node.cx.cluster_state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
-    node.handle(node.cx.now, Input::Link { name: name("new3:1"), state: LinkState::Up { node: id(9) } });
+    let entry = seal_listing(node.core.cx.cluster_time(), id(3), listing);
+    node.core.cx.cluster_state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
+    node.handle(node.core.cx.now, Input::Link { name: name("new3:1"), state: LinkState::Up { node: id(9) } });
     settle(&mut node);
-    node.handle_timeout(node.cx.now + core::time::Duration::from_secs(5));
+    node.handle_timeout(node.core.cx.now + core::time::Duration::from_secs(5));
     assert!(settle(&mut node).contains(&Output::Dial(name("new3:1"))));
 }
 
@@ -101,20 +101,23 @@ fn address_of_a_member_is_dialed_again_if_a_removed_node_that_is_still_listed_an
     let mut node = leader();
     catch_up(&mut node);
     for step in [Step::AddLearner(id(9)), Step::Remove(id(9))] {
-        node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+        node.core.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
         settle(&mut node);
         catch_up(&mut node);
     }
     let address = name("node2:9093");
     for listed in [2, 9] {
         let listing = Listing { address: address.clone(), token: Token::default(), votes: true };
-        record_listing(&mut node.cx, id(listed), listing);
+        record_listing(&mut node.core.cx, id(listed), listing);
     }
     settle(&mut node);
     catch_up(&mut node);
-    node.handle(node.cx.now, Input::Link { name: address.clone(), state: LinkState::Up { node: id(9) } });
+    node.handle(
+        node.core.cx.now,
+        Input::Link { name: address.clone(), state: LinkState::Up { node: id(9) } },
+    );
     settle(&mut node);
-    node.handle_timeout(node.cx.now + core::time::Duration::from_secs(5));
+    node.handle_timeout(node.core.cx.now + core::time::Duration::from_secs(5));
     assert!(settle(&mut node).contains(&Output::Dial(address)));
 }
 
@@ -127,11 +130,11 @@ fn first_snapshot_must_not_be_older_than_the_admission() {
 #[test]
 fn unchanged_listing_is_not_appended_again() {
     let mut node = leader();
-    let (before, listing) = (node.cx.last_index(), node.cx.listing());
+    let (before, listing) = (node.core.cx.last_index(), node.core.cx.listing());
     for _ in 0..2 {
-        record_listing(&mut node.cx, id(1), listing.clone());
+        record_listing(&mut node.core.cx, id(1), listing.clone());
         settle(&mut node);
         catch_up(&mut node);
-        assert_eq!(node.cx.last_index(), before.next());
+        assert_eq!(node.core.cx.last_index(), before.next());
     }
 }

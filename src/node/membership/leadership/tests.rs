@@ -64,13 +64,14 @@ fn fit_leader_does_not_yield_to_an_outdated_report() {
     let mut cluster = three_nodes();
     let [leader, preferred, _] = roles(&cluster);
     set_priority(&mut cluster, preferred, 9);
-    let reviews =
-        |cluster: &Cluster<KeyValue>| cluster.nodes[&leader].state.leadership.rivals.values().sum::<u32>();
+    let reviews = |cluster: &Cluster<KeyValue>| {
+        cluster.nodes[&leader].core.state.leadership.rivals.values().sum::<u32>()
+    };
     while reviews(&cluster) < REVIEWS_IF_FIT - 2 {
         cluster.pass(SECOND / 100);
     }
     let silent = cluster.nodes.get_mut(&preferred).unwrap();
-    silent.state.leadership.reviews_at = silent.cx.now + 60 * SECOND;
+    silent.core.state.leadership.reviews_at = silent.core.cx.now + 60 * SECOND;
     cluster.pass(10 * SECOND);
     assert_eq!(resignations(&cluster), 0);
 }
@@ -224,7 +225,7 @@ fn follower_that_gets_no_entries_is_unfit_and_has_no_followers_of_its_metadata()
 
 #[test]
 fn probation_begins_only_when_a_candidate_stops_campaigning() {
-    let mut cx = crate::node::tests::leader().cx;
+    let mut cx = crate::node::tests::leader().core.cx;
     let mut leadership = Leadership::default();
     let is_on_probation = [Role::Candidate, Role::Candidate, Role::Follower].map(|role| {
         leadership.handle_standing(&mut cx, SoftState { role, term: BIRTH.term, leader: None });
@@ -235,7 +236,7 @@ fn probation_begins_only_when_a_candidate_stops_campaigning() {
 
 #[test]
 fn new_leader_has_its_priority_even_before_its_probation_is_ended() {
-    let mut cx = crate::node::tests::leader().cx;
+    let mut cx = crate::node::tests::leader().core.cx;
     let mut leadership = Leadership { priority: 9, ..Leadership::default() };
     leadership.probation.begin(&cx);
     leadership.review(&mut cx, &MemberTracker::default(), Fitness::default(), 0);

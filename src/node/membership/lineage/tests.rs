@@ -116,7 +116,7 @@ fn recovery_of_a_restored_node_still_counts_as_a_restore() {
     recover(&mut cluster, 1, 60);
     start(&mut cluster, 1);
     cluster.pass(SECOND * 10);
-    assert_eq!(cluster.nodes[&1].cx.cluster_state.descent().unwrap().origin, Origin::Restore);
+    assert_eq!(cluster.nodes[&1].core.cx.cluster_state.descent().unwrap().origin, Origin::Restore);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn revoked_former_member_stops_when_it_meets_the_restored_node() {
     cluster.pass(SECOND * 10);
     let revoke = Change::Revoke(Revocation::Name("node-2".parse().unwrap()));
     cluster.ask(1, Caller::Operator, NodeRequest::ChangePolicy(revoke).into());
-    assert!(is_revoked(&cluster.nodes[&1].cx, id(2)));
+    assert!(is_revoked(&cluster.nodes[&1].core.cx, id(2)));
     start(&mut cluster, 2);
     cluster.pass(SECOND * 10);
     assert_eq!(superseded(&cluster), [2]);
@@ -196,7 +196,7 @@ fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_
         let message = PeerMessage::Greeting(Box::new(greeting));
         let message = compat::message::encode(message, id(from), BootId::default());
         cluster.input(1, Input::Message { from: id(from), message });
-        cluster.nodes[&1].cx.links.status().iter().any(|peer| peer.name == name(9))
+        cluster.nodes[&1].core.cx.links.status().iter().any(|peer| peer.name == name(9))
     };
     let mut cluster = three();
     cluster.stop(3);

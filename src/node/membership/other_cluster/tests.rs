@@ -19,7 +19,7 @@ use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::raft::{Message as RaftMessage, Step};
 
 fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
-    node.handle(node.cx.now, Input::Message { from: id(from), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(from), message });
     settle(node)
 }
 
@@ -31,7 +31,7 @@ fn leads(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
 
 fn write(node: &mut Node<KeyValue>) -> Vec<(u64, Reply)> {
     let request = Request::Propose(Proposal::Command("x".into()));
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     replies(settle(node))
 }
 
@@ -44,7 +44,7 @@ fn established() -> Node<KeyValue> {
 
 fn pass(node: &mut Node<KeyValue>, millis: u64) {
     for _ in 0..millis / 50 {
-        node.handle_timeout(node.cx.now + Duration::from_millis(50));
+        node.handle_timeout(node.core.cx.now + Duration::from_millis(50));
         settle(node);
         catch_up(node);
     }
@@ -73,7 +73,7 @@ fn yields_to(member: u64) -> [(u64, Reply); 1] {
 fn leader_does_not_follow_unknown_leader_and_yields_to_its_cluster() {
     let mut node = established();
     leads(&mut node, 9);
-    assert!(node.cx.leads(), "it has a majority, and knows every member");
+    assert!(node.core.cx.leads(), "it has a majority, and knows every member");
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::Busy))], "that may be over in a moment");
     let told = keeps_leading(&mut node, 9);
     let is_told = |message: &&Message| matches!(message, Message::Notice { to, .. } if *to == id(9));
@@ -104,7 +104,10 @@ fn younger_cluster_changes_neither_its_policy_nor_its_members() {
     let changes =
         [NodeRequest::ChangePolicy(revocation).into(), Request::ChangeMembers(vec![Step::Demote(id(2))])];
     for request in changes {
-        node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+        node.handle(
+            node.core.cx.now,
+            Input::Request { id: RequestId::new(1), from: Caller::Operator, request },
+        );
         assert_eq!(replies(settle(&mut node)), yields_to(9));
     }
 }
@@ -183,7 +186,7 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
         );
         assert_eq!(!write(&mut node).is_empty(), gives_way);
         leads(&mut node, 9);
-        assert!(node.cx.leads(), "the other one's log is none of its business");
+        assert!(node.core.cx.leads(), "the other one's log is none of its business");
         says(&mut node, 9, answer_of(&[1, 2]));
         assert_eq!(node.status().refusal, None, "node 9 has joined this one");
     }
@@ -195,8 +198,9 @@ fn leader_that_wins_only_by_its_founders_reports_the_tie() {
     says(&mut node, 9, answer_of(&[8, 9]));
     // The last answer withdraws the report.
     for (older_by, answers) in [(1010, false), (0, true), (990, true), (1010, true), (1010, false)] {
-        let time = node.cx.cluster_time().after(Duration::from_millis(older_by));
-        let age = PeerMessage::ClusterAge { time, listing: node.cx.listing(), applied: Position::default() };
+        let time = node.core.cx.cluster_time().after(Duration::from_millis(older_by));
+        let age =
+            PeerMessage::ClusterAge { time, listing: node.core.cx.listing(), applied: Position::default() };
         let outputs = says(&mut node, 9, encoded(9, age));
         let is_answer =
             |output: &Output| matches!(output, Output::Send { to: Peer::Node(to), .. } if *to == id(9));
@@ -210,7 +214,7 @@ fn older_cluster_yields_to_lower_founders_that_report_a_tie() {
     pass(&mut node, 2000);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, time(9, Duration::ZERO));
-    assert_eq!(node.state.other_clusters.check_gives_way(&node.cx), Ok(()));
+    assert_eq!(node.core.state.other_clusters.check_gives_way(&node.core.cx), Ok(()));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::YoungerCluster { member: id(9) }))]);
 }
@@ -220,7 +224,7 @@ fn follower_ignores_the_report_of_a_tie() {
     let mut node = start(formed(), Instant::ORIGIN);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
-    assert!(matches!(node.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None)));
+    assert!(matches!(node.core.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None)));
 }
 
 #[test]
@@ -260,7 +264,7 @@ fn follower_introduces_its_leader_to_the_other_cluster() {
     };
     says(&mut node, 9, Message::Formation(greeting));
     let state = crate::node::LinkState::Up { node: id(9) };
-    node.handle(node.cx.now, Input::Link { name: address.clone(), state });
+    node.handle(node.core.cx.now, Input::Link { name: address.clone(), state });
     settle(&mut node);
     let outputs = says(&mut node, 9, answer_of(&[9]));
     let notice = Notice::Ask { leader: id(9), address };
@@ -273,7 +277,7 @@ fn earlier_release_drops_cluster_time_message() {
     // It compares the question's number with its own, which names itself.
     let mut node = elected(start(formed(), Instant::ORIGIN));
     let Message::Forwarded { call, reply } = time(9, Duration::ZERO) else { unreachable!() };
-    node.state.forwards.handle_answer(&mut node.cx, id(9), call, *reply);
+    node.core.state.forwards.handle_answer(&mut node.core.cx, id(9), call, *reply);
     assert_eq!(settle(&mut node), []);
 }
 
@@ -330,12 +334,12 @@ fn joining_node_ignores_a_leader_with_other_founders() {
         let notice = Notice::Noted { begins: Some(index) };
         says(&mut node, from, encoded(from, PeerMessage::Notice { to: id(1), token: None, notice }));
     }
-    assert!(node.state.join.is_host(id(8), index));
+    assert!(node.core.state.join.is_host(id(8), index));
 }
 
 #[test]
 fn start_of_raft_keeps_what_is_known_of_a_node_that_joins_another_cluster() {
-    let mut cx = leader().cx;
+    let mut cx = leader().core.cx;
     let mut others = OtherClusters::default();
     others.met.insert(id(9), ForeignNode::Joining(Token::new(5)));
     others.handle_raft_started(&mut cx);

@@ -79,7 +79,7 @@ fn metadata_command_that_drops_a_required_copy_is_never_appended() {
     let mut order = |command| {
         let request = Request::Propose(Proposal::Metadata(Box::new(command)));
         let input = Input::Request { id: RequestId::new(7), from: Caller::Operator, request };
-        node.handle(node.cx.now, input);
+        node.handle(node.core.cx.now, input);
         let outputs = settle(&mut node);
         (replies(outputs), node.status().stats.appended - before)
     };
@@ -101,6 +101,9 @@ fn leader_without_partitioning_ignores_a_heartbeat_with_an_overlong_rack() {
             Registration::new(id(2), Token::default(), BootId::new(1), "node2:9093".parse().unwrap());
         registration.rack = Some("r".repeat(length));
         let beat = Heartbeat { registration, applied: LogIndex::default(), is_leaving: false };
-        assert_eq!(node.state.control.handle_heartbeat(&mut node.cx, id(2), beat).is_some(), is_passed_on);
+        assert_eq!(
+            node.core.state.control.handle_heartbeat(&mut node.core.cx, id(2), beat).is_some(),
+            is_passed_on
+        );
     }
 }

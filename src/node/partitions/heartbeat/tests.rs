@@ -43,7 +43,7 @@ fn commit(node: &mut Node<KeyValue>) -> Vec<Output> {
 
 /// Lets time pass, with all that is due, and node 2 storing all at once.
 fn pass(node: &mut Node<KeyValue>, time: Duration) -> Vec<Output> {
-    let until = node.cx.now + time;
+    let until = node.core.cx.now + time;
     let mut outputs = Vec::new();
     while let Some(due) = node.deadline().filter(|due| *due <= until) {
         node.handle_timeout(due);
@@ -54,7 +54,7 @@ fn pass(node: &mut Node<KeyValue>, time: Duration) -> Vec<Output> {
 }
 
 fn ask(node: &mut Node<KeyValue>, from: Caller, request: Request) -> Vec<(u64, Reply)> {
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(7), from, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(7), from, request });
     let mut outputs = settle(node);
     outputs.extend(commit(node));
     replies(outputs)
@@ -72,10 +72,10 @@ fn topic(assignment: &[NodeId]) -> Command {
 
 /// What node 2 says of a node.
 fn beat_of(node: &Node<KeyValue>, of: u64) -> Message {
-    let mut registration = registration(&node.cx).unwrap();
+    let mut registration = registration(&node.core.cx).unwrap();
     registration.node = id(of);
     registration.known = None;
-    Message::Beat(Box::new(Heartbeat { registration, applied: node.cx.applied, is_leaving: false }))
+    Message::Beat(Box::new(Heartbeat { registration, applied: node.core.cx.applied, is_leaving: false }))
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn leader_registers_itself_and_nodes_that_send_heartbeats() {
     // A node's heartbeat concerns that node only.
     for of in [3, 2] {
         let message = beat_of(&node, of);
-        node.handle(node.cx.now, Input::Message { from: id(2), message });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     }
     pass(&mut node, Duration::from_secs(1));
     assert!(node.metadata().node(id(2)).is_some());
@@ -112,10 +112,10 @@ fn only_the_leader_of_a_partition_changes_its_in_sync_replicas() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let message = beat_of(&node, 2);
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     pass(&mut node, Duration::from_secs(1));
     let message = beat_of(&node, 2);
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     pass(&mut node, Duration::from_secs(1));
     let created = ask(&mut node, Caller::Client, order(topic(&[id(1), id(2)])));
     let [(7, Reply::Ordered { answer, .. })] = &created[..] else { panic!("{created:?}") };
@@ -137,18 +137,18 @@ fn only_the_leader_of_a_partition_changes_its_in_sync_replicas() {
     };
     let before = node.metadata().clone();
     let message = Message::Alterations(vec![forged]);
-    node.handle(node.cx.now, Input::Message { from: id(2), message });
+    node.handle(node.core.cx.now, Input::Message { from: id(2), message });
     settle(&mut node);
     commit(&mut node);
     assert_eq!(*node.metadata(), before, "node 2 does not speak for node 1");
     for _ in 0..5 {
         let message = beat_of(&node, 2);
-        node.handle(node.cx.now, Input::Message { from: id(2), message });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message });
         pass(&mut node, Duration::from_secs(1));
     }
     assert_eq!(in_sync(&node), [id(1)], "that it is there is not enough");
     let fetches = fetch(&node, place);
-    node.handle(node.cx.now, fetches);
+    node.handle(node.core.cx.now, fetches);
     settle(&mut node);
     commit(&mut node);
     commit(&mut node);
@@ -170,7 +170,8 @@ fn formed_with_a_topic() -> Durable {
     };
     let blank = leader();
     for node in [1, 2] {
-        let registration = Registration { node: id(node), known: None, ..registration(&blank.cx).unwrap() };
+        let registration =
+            Registration { node: id(node), known: None, ..registration(&blank.core.cx).unwrap() };
         let Outcome::Registered(epoch) = run(&mut cluster_state, Command::RegisterNode(registration)) else {
             panic!()
         };
@@ -199,7 +200,7 @@ fn unanswered_isr_changes_are_proposed_again() {
     settle(&mut node);
     let topic = node.metadata().topics().next().map(|(topic, _)| topic).unwrap();
     let fetches = fetch(&node, PartitionId { topic, number: 0 });
-    node.handle(node.cx.now, fetches);
+    node.handle(node.core.cx.now, fetches);
     let told = |outputs: Vec<Output>| {
         let is_told = |output: &&Output| matches!(output, Output::Send { message: Message::Alterations(all), .. } if all.len() == 1);
         outputs.iter().filter(is_told).count()
@@ -210,7 +211,7 @@ fn unanswered_isr_changes_are_proposed_again() {
         // Node 2 leads, and never hears what it is told.
         hear(&mut node, 2, Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() });
         count += told(settle(&mut node));
-        node.handle_timeout(node.cx.now + Duration::from_millis(50));
+        node.handle_timeout(node.core.cx.now + Duration::from_millis(50));
         count += told(settle(&mut node));
         heartbeats += 1;
     }
@@ -226,7 +227,7 @@ fn clients_change_topics_operators_change_nodes_neither_acts_as_a_node() {
     let forbidden = |replies: Vec<(u64, Reply)>| replies == [(7, Reply::Rejected(Rejection::Forbidden))];
     assert!(forbidden(ask(&mut node, Caller::Client, order(drain.clone()))));
     assert!(forbidden(ask(&mut node, Caller::Node(id(2)), order(drain.clone()))));
-    let register = Command::RegisterNode(registration(&node.cx).unwrap());
+    let register = Command::RegisterNode(registration(&node.core.cx).unwrap());
     assert!(forbidden(ask(&mut node, Caller::Operator, order(register))));
     let (epoch, seen) = (record.epoch, record.changed);
     let fence = |reason| Command::FenceNode { node: id(1), epoch, seen, reason };
@@ -252,22 +253,22 @@ fn metadata_watchers_receive_applied_commands() {
     );
     let told = ask(&mut node, Caller::Client, follow(1));
     let [(7, Reply::Followed { applied, commands })] = &told[..] else { panic!("{told:?}") };
-    assert_eq!((*applied, commands.len()), (node.cx.applied, 2), "registered, unfenced");
+    assert_eq!((*applied, commands.len()), (node.core.cx.applied, 2), "registered, unfenced");
     // A client that has all waits for the next one, refused or not, and in the end learns that there was none.
-    let last = node.cx.applied.value();
+    let last = node.core.cx.applied.value();
     assert_eq!(ask(&mut node, Caller::Client, follow(last)), []);
     node.handle(
-        node.cx.now,
+        node.core.cx.now,
         Input::Request { id: RequestId::new(8), from: Caller::Client, request: order(topic(&[id(9)])) },
     );
     settle(&mut node);
     let told = replies(commit(&mut node));
-    let nothing = Reply::Followed { applied: node.cx.applied, commands: Vec::new() };
+    let nothing = Reply::Followed { applied: node.core.cx.applied, commands: Vec::new() };
     assert!(told.contains(&(7, nothing)), "{told:?}");
-    let last = node.cx.applied.value();
+    let last = node.core.cx.applied.value();
     assert_eq!(ask(&mut node, Caller::Client, follow(last)), []);
     let told = replies(pass(&mut node, Duration::from_secs(6)));
-    assert_eq!(told, [(7, Reply::Followed { applied: node.cx.applied, commands: Vec::new() })]);
+    assert_eq!(told, [(7, Reply::Followed { applied: node.core.cx.applied, commands: Vec::new() })]);
 }
 
 /// The node may lack what the others know. Its clients ask them after this answer.
@@ -275,7 +276,7 @@ fn metadata_watchers_receive_applied_commands() {
 fn metadata_watch_is_rejected_by_node_without_leader() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
-    let after = node.cx.applied;
+    let after = node.core.cx.applied;
     assert_eq!(ask(&mut node, Caller::Client, Request::FollowMetadata { after }), []);
     let mut told = Vec::new();
     while told.is_empty() {
@@ -309,18 +310,18 @@ fn large_topic_is_deleted_incrementally() {
     let hosted = |node: &Node<KeyValue>| node.replicas().unwrap().iter().count();
     assert_eq!(hosted(&node), 1200);
     let request = order(Command::DeleteTopic { topic });
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(8), from: Caller::Client, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(8), from: Caller::Client, request });
     settle(&mut node);
     let indexes = node.indexes().unwrap();
     hear(&mut node, 2, Body::AppendAccepted { index: indexes.last, commit: indexes.commit });
     for left in [700, 200, 0] {
         while node.poll().is_some() {}
         assert_eq!(hosted(&node), left);
-        assert_eq!(node.deadline() == Some(node.cx.now), left > 0, "the rest is due at once");
-        node.handle(node.cx.now, Input::Unreachable(id(2)));
+        assert_eq!(node.deadline() == Some(node.core.cx.now), left > 0, "the rest is due at once");
+        node.handle(node.core.cx.now, Input::Unreachable(id(2)));
         while node.poll().is_some() {}
         assert_eq!(hosted(&node), left, "what the driver reports of a step's outputs is part of the step");
-        node.handle_timeout(node.cx.now);
+        node.handle_timeout(node.core.cx.now);
     }
 }
 
@@ -337,7 +338,9 @@ fn leader_with(room: Room) -> Node<KeyValue> {
     commit(&mut node);
     // Otherwise node 1 would try to transfer its leadership, and append nothing meanwhile.
     for _ in 0..4 {
-        node.cx.note_fitness(id(2), Fitness { obstacle: Some(Unfitness::DiskFull), ..Fitness::default() });
+        node.core
+            .cx
+            .note_fitness(id(2), Fitness { obstacle: Some(Unfitness::DiskFull), ..Fitness::default() });
         pass(&mut node, Duration::from_millis(500));
     }
     node

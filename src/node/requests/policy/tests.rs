@@ -122,8 +122,8 @@ fn a_restricted_command_waits_until_a_new_version_is_applied() {
     let leader = cluster.leader();
     let rules = cluster.nodes[&leader].rules_in_force().unwrap().clone();
     cluster.step(leader, |node, _| {
-        let entry = ControlEntry::InForce(rules).seal(node.cx.cluster_time());
-        node.cx.handle_raft(crate::raft::Input::Note(entry));
+        let entry = ControlEntry::InForce(rules).seal(node.core.cx.cluster_time());
+        node.core.cx.handle_raft(crate::raft::Input::Note(entry));
     });
     let replies = at_once(&mut cluster, leader, vec![("shop.client", put("shop/a")), ("client", put("a"))]);
     assert!(matches!(replies[..], [Reply::Rejected(Rejection::Busy), Reply::Done { .. }]), "{replies:?}");
@@ -163,7 +163,7 @@ fn a_change_that_is_not_committed_ends_with_its_entry() {
     cluster.pass(SECOND * 5);
     cluster.start(former, KeyValue::default()).unwrap();
     let node = &cluster.nodes[&former];
-    assert_eq!(node.cx.access.policy.revocations().count(), 1, "it knows its log at once");
+    assert_eq!(node.core.cx.access.policy.revocations().count(), 1, "it knows its log at once");
     assert_eq!(node.policy().1.revocations().count(), 0, "its transport closes no connection");
     cluster.pass(SECOND * 5);
     assert!(!is_denied(&ask(&mut cluster, former, "shop.client", Request::Status)));
@@ -302,7 +302,7 @@ fn ends_of_sessions_beyond_the_limit_are_rejected_as_busy() {
         let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
         let request = NodeRequest::EndSessions(termination).into();
         node.handle(
-            node.cx.now,
+            node.core.cx.now,
             Input::Request { id: RequestId::new(number), from: Caller::Operator, request },
         );
     }
@@ -318,5 +318,5 @@ fn applied_end_of_sessions_no_longer_counts_towards_the_limit() {
     let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
     let reply = ask(&mut cluster, 1, "operator", NodeRequest::EndSessions(termination));
     assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
-    assert_eq!(cluster.nodes[&1].cx.access.under_way(), 0);
+    assert_eq!(cluster.nodes[&1].core.cx.access.under_way(), 0);
 }

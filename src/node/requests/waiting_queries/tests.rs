@@ -17,7 +17,7 @@ use crate::{Replicated, Typed};
 
 /// The index at which each key was last touched. A query waits for the key that it names, and returns a constant.
 #[derive(Clone, Default, Deserialize, Serialize)]
-struct Touched(BTreeMap<String, LogIndex>);
+struct Touched(SortedMap<String, LogIndex>);
 
 impl Replicated for Touched {
     type Command = String;
@@ -47,7 +47,7 @@ impl Replicated for Touched {
 /// A cluster of one node that holds queries, and the names of those that were sent to it.
 struct Watched {
     cluster: Cluster<WithMap<Typed<Touched>>>,
-    names: BTreeMap<RequestId, &'static str>,
+    names: SortedMap<RequestId, &'static str>,
 }
 
 impl Watched {
@@ -62,7 +62,7 @@ impl Watched {
         if is_offloaded {
             node.offload();
         }
-        Watched { cluster, names: BTreeMap::new() }
+        Watched { cluster, names: SortedMap::new() }
     }
 
     fn input(&mut self, input: Input) {
@@ -71,14 +71,14 @@ impl Watched {
     }
 
     fn part(&self) -> &WaitingQueries {
-        &self.cluster.nodes[&1].state.waiting_queries
+        &self.cluster.nodes[&1].core.state.waiting_queries
     }
 
     /// Applies a command, and returns its index.
     fn apply(&mut self, command: Bytes) -> LogIndex {
         let input = self.cluster.request(Caller::Client, Request::Propose(Proposal::Command(command)));
         self.input(input);
-        self.cluster.nodes[&1].cx.applied
+        self.cluster.nodes[&1].core.cx.applied
     }
 
     fn put(&mut self, key: &'static str) -> LogIndex {
@@ -254,7 +254,7 @@ fn query_counts_once_towards_the_limit_until_it_is_repeated() {
 #[test]
 fn released_query_is_rejected_while_the_node_fetches_its_state() {
     let mut node = follower();
-    let (cx, state) = (&mut node.cx, &mut node.state);
+    let (cx, state) = (&mut node.core.cx, &mut node.core.state);
     state.waiting_queries.hold(cx.now, RequestId::new(7), empty_query(), Bytes::new());
     let mut round = Round::default();
     round.report.gap = Some(StateGap::Behind);

@@ -10,6 +10,7 @@ use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
+use crate::node::Core;
 use crate::node::requests::metadata_cache::PARTITIONS_AT_ONCE;
 use crate::node::requests::replies::{APPLIED_BYTES_MAX, ReadRequest};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
@@ -23,7 +24,7 @@ const VALUE_BYTES: usize = 100_000;
 
 fn ask(node: &mut Node<KeyValue>, number: u64, request: Request) {
     let (id, from) = (RequestId::new(number), Caller::Client);
-    node.handle(node.cx.now, Input::Request { id, from, request });
+    node.handle(node.core.cx.now, Input::Request { id, from, request });
 }
 
 fn get() -> Bytes {
@@ -33,7 +34,7 @@ fn get() -> Bytes {
 /// A leader that has applied one long value, and answers so many bytes a turn.
 fn with_long_value(answer_bytes_per_turn: usize) -> Node<KeyValue> {
     let mut node = leader();
-    node.cx.config.limits = Limits { answer_bytes_per_turn, ..Limits::default() };
+    node.core.cx.config.limits = Limits { answer_bytes_per_turn, ..Limits::default() };
     let value = Bytes::from(vec![7; VALUE_BYTES]);
     let command = Command::Put { key: "k".into(), value }.encode();
     ask(&mut node, 1, Request::Propose(Proposal::Command(command)));
@@ -62,13 +63,13 @@ fn large_replies_are_produced_in_order_within_per_turn_byte_budget() {
     assert_answered(&replies(settle(&mut node)), 10..13);
     assert!(settle(&mut node).is_empty(), "the turn is over");
     for first in [13, 16] {
-        assert_eq!(node.deadline(), Some(node.cx.now), "the rest is due at once");
-        node.handle_timeout(node.cx.now);
+        assert_eq!(node.deadline(), Some(node.core.cx.now), "the rest is due at once");
+        node.handle_timeout(node.core.cx.now);
         assert_answered(&replies(settle(&mut node)), first..first + 3);
     }
-    node.handle_timeout(node.cx.now);
+    node.handle_timeout(node.core.cx.now);
     assert_answered(&replies(settle(&mut node)), 19..20);
-    assert_ne!(node.deadline(), Some(node.cx.now));
+    assert_ne!(node.deadline(), Some(node.core.cx.now));
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn each_turn_produces_at_least_one_reply() {
         ask(&mut node, number, Request::QueryStale { query: get() });
     }
     assert_answered(&replies(settle(&mut node)), 10..11);
-    node.handle_timeout(node.cx.now);
+    node.handle_timeout(node.core.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
 
@@ -89,7 +90,7 @@ fn reply_is_produced_only_after_earlier_outputs_are_polled() {
         ask(&mut node, number, Request::QueryStale { query: get() });
     }
     for number in 10..13 {
-        assert!(node.cx.outputs.is_empty(), "an answer is made when the driver takes it");
+        assert!(node.core.cx.outputs.is_empty(), "an answer is made when the driver takes it");
         assert_answered(&replies(node.poll().into_iter().collect()), number..number + 1);
     }
 }
@@ -102,7 +103,11 @@ fn small_replies_are_produced_in_batches_and_none_is_lost() {
         ask(&mut node, number, Request::QueryStale { query: "absent".into() });
     }
     let first = node.poll();
-    assert_eq!(node.cx.outputs.len(), ANSWERS_AT_ONCE - 1, "the others of the first few are there already");
+    assert_eq!(
+        node.core.cx.outputs.len(),
+        ANSWERS_AT_ONCE - 1,
+        "the others of the first few are there already"
+    );
     let all = replies(first.into_iter().chain(settle(&mut node)).collect());
     assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (10..=last).collect::<Vec<_>>());
 }
@@ -126,28 +131,28 @@ fn confirmed_reads_obey_per_turn_budget() {
     let context = context.expect("a round");
     hear(&mut node, 2, Body::HeartbeatResponse { commit: LogIndex::new(3), context });
     assert_answered(&replies(settle(&mut node)), 10..11);
-    assert_eq!((node.state.reads.waiting(), node.cx.replies.waiting()), (0, 2));
-    node.handle_timeout(node.cx.now);
+    assert_eq!((node.core.state.reads.waiting(), node.core.cx.replies.waiting()), (0, 2));
+    node.handle_timeout(node.core.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
 
 #[test]
 fn queries_beyond_limits_are_rejected_as_busy() {
     let mut node = with_long_value(1);
-    node.cx.config.limits.reads_max = 3;
+    node.core.cx.config.limits.reads_max = 3;
     // One is answered before the next is asked for.
     for number in 10..14 {
         ask(&mut node, number, Request::QueryStale { query: get() });
     }
     assert_eq!(replies(settle(&mut node))[0], (13, Reply::Rejected(Rejection::Busy)));
     let mut node = with_long_value(1);
-    node.cx.config.limits.reads_bytes_max = 2 * get().len();
+    node.core.cx.config.limits.reads_bytes_max = 2 * get().len();
     ask(&mut node, 10, Request::QueryStale { query: get() });
     ask(&mut node, 11, Request::Query { query: get() });
     ask(&mut node, 12, Request::QueryStale { query: get() });
     ask(&mut node, 13, Request::Query { query: Bytes::new() });
     assert_eq!(replies(settle(&mut node))[0], (12, Reply::Rejected(Rejection::Busy)), "of a few bytes each");
-    assert_eq!(node.state.reads.waiting(), 2, "one that asks nothing has room");
+    assert_eq!(node.core.state.reads.waiting(), 2, "one that asks nothing has room");
 }
 
 #[test]
@@ -170,7 +175,7 @@ fn command_replies_beyond_per_turn_budget_become_unknown() {
 #[test]
 fn status_requests_are_answered_first() {
     let mut node = with_long_value(1);
-    node.cx.config.limits.reads_max = 3;
+    node.core.cx.config.limits.reads_max = 3;
     for number in 10..13 {
         ask(&mut node, number, Request::QueryStale { query: get() });
     }
@@ -182,7 +187,8 @@ fn status_requests_are_answered_first() {
 #[test]
 fn encoded_metadata_is_cached_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
-    let encoded = |Node { cx, state, .. }: &mut Node<KeyValue>| {
+    let encoded = |node: &mut Node<KeyValue>| {
+        let Core { cx, state, .. } = node.core_mut();
         state
             .metadata_cache
             .encoded(cx, &state.control, &state.watchers, RequestId::new(1))
@@ -191,7 +197,7 @@ fn encoded_metadata_is_cached_until_it_changes() {
     let first = encoded(&mut node);
     let again = encoded(&mut node);
     assert_eq!(first.as_ptr(), again.as_ptr());
-    node.state.each(|part| part.handle_restored(&mut node.cx));
+    node.core.state.each(|part| part.handle_restored(&mut node.core.cx));
     let other = encoded(&mut node);
     assert_eq!(first, other);
     assert_ne!(first.as_ptr(), other.as_ptr(), "the state was replaced: it is not taken for the same");
@@ -199,20 +205,20 @@ fn encoded_metadata_is_cached_until_it_changes() {
 
 /// Executes a command to the metadata, as if it had come to this in the log.
 fn order(node: &mut Node<KeyValue>, command: metadata::Command) {
-    let at = Position { index: node.cx.applied.next(), term: Term::new(1) };
+    let at = Position { index: node.core.cx.applied.next(), term: Term::new(1) };
     let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-    let applied = node.cx.cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
+    let applied = node.core.cx.cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
     assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok()));
-    node.cx.applied = at.index;
+    node.core.cx.applied = at.index;
 }
 
 /// Gives a node a topic of so many partitions.
 fn grow(node: &mut Node<KeyValue>, partitions: usize) {
-    let holder = node.cx.config.id;
+    let holder = node.core.cx.config.id;
     let registration =
         Registration::new(holder, Token::default(), BootId::default(), "node1:9093".parse().unwrap());
     order(node, metadata::Command::RegisterNode(registration));
-    let record = node.cx.cluster_state.metadata().node(holder).unwrap();
+    let record = node.core.cx.cluster_state.metadata().node(holder).unwrap();
     let (epoch, seen) = (record.epoch, record.changed);
     order(node, metadata::Command::UnfenceNode { node: holder, epoch, seen, applied: seen });
     let (name, recovery, retention) = ("large".to_owned(), Recovery::Manual, Retention::default());
@@ -227,24 +233,24 @@ fn large_metadata_is_encoded_in_a_background_job() {
     assert!(node.take_background_job().is_none());
     grow(&mut node, PARTITIONS_AT_ONCE + 1);
     let ask = |node: &mut Node<KeyValue>, number| {
-        node.cx.replies.push(RequestId::new(number), ReadRequest::Metadata);
+        node.core.cx.replies.push(RequestId::new(number), ReadRequest::Metadata);
         replies(settle(node))
     };
     assert_eq!(ask(&mut node, 10), []);
     let job = node.take_background_job().expect("a client waits for it");
     assert_eq!(ask(&mut node, 11), []);
     assert!(node.take_background_job().is_none(), "one at a time");
-    node.handle(node.cx.now, job.run());
+    node.handle(node.core.cx.now, job.run());
     let told = |number, node: &Node<KeyValue>| {
-        let state = node.cx.cluster_state.metadata_snapshot();
-        (number, Reply::Metadata { applied: node.cx.applied, state })
+        let state = node.core.cx.cluster_state.metadata_snapshot();
+        (number, Reply::Metadata { applied: node.core.cx.applied, state })
     };
     assert_eq!(replies(settle(&mut node)), [told(10, &node), told(11, &node)]);
     assert_eq!(ask(&mut node, 12), [told(12, &node)], "it is still there");
     grow_again(&mut node);
     assert_eq!(ask(&mut node, 13), []);
     let job = node.take_background_job().expect("it has changed");
-    node.handle(node.cx.now, job.failed());
+    node.handle(node.core.cx.now, job.failed());
     assert_eq!(replies(settle(&mut node)), [told(13, &node)], "then the node does it itself");
 }
 
@@ -252,9 +258,9 @@ fn large_metadata_is_encoded_in_a_background_job() {
 fn grow_again(node: &mut Node<KeyValue>) {
     let (name, recovery, retention) = ("small".to_owned(), Recovery::Manual, Retention::default());
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
-    let assignments = vec![vec![node.cx.config.id]];
+    let assignments = vec![vec![node.core.cx.config.id]];
     order(node, metadata::Command::CreateTopic { spec, assignments });
-    node.state.each(|part| part.handle_restored(&mut node.cx));
+    node.core.state.each(|part| part.handle_restored(&mut node.core.cx));
 }
 
 #[test]
@@ -265,7 +271,7 @@ fn halting_node_rejects_queued_queries() {
     }
     settle(&mut node);
     let reason = "the disk is gone".to_owned();
-    node.handle(node.cx.now, Input::WriteFailed { id: WriteId::default(), reason });
+    node.handle(node.core.cx.now, Input::WriteFailed { id: WriteId::default(), reason });
     let halted = |number| (number, Reply::Rejected(Rejection::Halted));
     assert_eq!(replies(settle(&mut node)), [halted(11), halted(12)]);
 }

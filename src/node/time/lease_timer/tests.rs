@@ -40,9 +40,9 @@ fn answer_heartbeat(node: &mut Node<KeyValue>) -> Vec<Output> {
 
 /// Lets time pass. Whenever node 1 has done something, node 2 does this.
 fn pass(node: &mut Node<KeyValue>, time: Duration, other: fn(&mut Node<KeyValue>) -> Vec<Output>) {
-    let until = node.cx.now + time;
+    let until = node.core.cx.now + time;
     while let Some(due) = node.deadline().filter(|due| *due <= until) {
-        node.handle_timeout(due.max(node.cx.now));
+        node.handle_timeout(due.max(node.core.cx.now));
         settle(node);
         other(node);
     }
@@ -54,7 +54,7 @@ fn open_session(node: &mut Node<KeyValue>) {
 
 fn open_session_for(node: &mut Node<KeyValue>, lifetime: Duration) {
     let request = Request::Propose(Proposal::Open { lifetime });
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(node);
     let opened = replies(store(node));
     assert!(matches!(opened[..], [(1, Reply::Opened { .. })]), "{opened:?}");
@@ -104,7 +104,7 @@ fn uncommitted_expiry_entry_is_not_repeated() {
     let mut node = leader(LEASES);
     open_session(&mut node);
     let (_, last) = progress(&node);
-    let patience = node.cx.config.timing.election_timeout.end;
+    let patience = node.core.cx.config.timing.election_timeout.end;
     pass(&mut node, LIFETIME - patience / 5, store);
     pass(&mut node, patience * 5, answer_heartbeat);
     assert_eq!(progress(&node), (1, last + 1));
@@ -125,8 +125,8 @@ fn no_expiry_entry_is_appended_below_lease_feature_level() {
 fn only_the_leader_expires_sessions() {
     let mut node = leader(LEASES);
     open_session(&mut node);
-    assert!(node.state.lease_timer.deadline(&node.cx).is_some());
+    assert!(node.core.state.lease_timer.deadline(&node.core.cx).is_some());
     hear(&mut node, 3, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
-    assert_eq!((node.sessions(), node.state.lease_timer.deadline(&node.cx)), (1, None));
+    assert_eq!((node.sessions(), node.core.state.lease_timer.deadline(&node.core.cx)), (1, None));
 }

@@ -14,6 +14,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{Applied, ClusterTime, Ticket};
+use crate::node::Core;
 use crate::node::tests::{config, elected, formed, hear, id, messages, replies, settle};
 use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Reply, Request, StartError};
 use crate::node::{Config, Node, Partitioning};
@@ -81,7 +82,7 @@ fn passed_on(cluster_state: &ClusterState, commands: u64, length: usize) -> Vec<
         let ticket = Ticket { session: LogIndex::new(1), number, oldest: 0 };
         let proposal = Proposal::Once { ticket, command: Bytes::from(vec![1; length]) };
         let (id, request) = (RequestId::new(number), Request::Propose(proposal));
-        node.handle(node.cx.now, Input::Request { id, from: Caller::Client, request });
+        node.handle(node.core.cx.now, Input::Request { id, from: Caller::Client, request });
     }
     let outputs = settle(&mut node);
     let is_passed_on =
@@ -125,7 +126,7 @@ fn leader_handles_each_proposal_of_a_forwarded_batch_separately() {
     // A copy changes nothing.
     for _ in 0..2 {
         let message = Message::Forwards { term, wanted: wanted.clone() };
-        node.handle(node.cx.now, Input::Message { from: id(2), message });
+        node.handle(node.core.cx.now, Input::Message { from: id(2), message });
         settle(&mut node);
     }
     assert_eq!(node.status().stats.appended - before, 3);
@@ -173,7 +174,7 @@ fn level_is_not_raised_while_a_member_is_unregistered() {
     let raise = |node: &mut Node<KeyValue>| {
         let request = Request::Propose(Proposal::Metadata(Box::new(RAISE)));
         let id = RequestId::new(7);
-        node.handle(node.cx.now, Input::Request { id, from: Caller::Operator, request });
+        node.handle(node.core.cx.now, Input::Request { id, from: Caller::Operator, request });
         replies(settle(node))
     };
     let mut cluster_state = ClusterState::default();
@@ -209,7 +210,7 @@ impl Pair {
     fn start(reports_features: bool) -> Pair {
         let mut pair = Pair { nodes: [1, 2].map(member), now: Instant::ORIGIN, reports_features };
         for node in &mut pair.nodes {
-            assert!(node.cx.founded.take().is_some(), "a cluster that has never had a leader is new");
+            assert!(node.core.cx.founded.take().is_some(), "a cluster that has never had a leader is new");
         }
         pair.pass(Duration::from_secs(5));
         pair
@@ -226,7 +227,7 @@ impl Pair {
         for from in [0, 1].into_iter().cycle() {
             silent += 1;
             let outputs = settle(&mut self.nodes[from]);
-            let sender = self.nodes[from].cx.config.id;
+            let sender = self.nodes[from].core.cx.config.id;
             for output in &outputs {
                 let Output::Send { message, .. } = output else { continue };
                 if self.reports_features || !matches!(message, Message::Beat(_)) {
@@ -307,7 +308,7 @@ fn nodes_without_partitioning_register_when_a_client_asks_for_a_higher_level() {
 fn a_member_that_never_registers_is_named_and_delays_the_level_until_it_is_upgraded() {
     let mut pair = Pair::start(false);
     let leader = pair.leader();
-    let silent = pair.nodes[1 - leader].cx.config.id;
+    let silent = pair.nodes[1 - leader].core.cx.config.id;
     let patience = config().timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
     let began = pair.now;
     let mut answers = Vec::new();
@@ -335,12 +336,12 @@ fn first_leader_raises_level_if_all_founding_nodes_support_it() {
         let mut pair = Pair::start(reports_features);
         let leader = pair.leader();
         assert_eq!(pair.nodes[leader].metadata().feature_level(), FEATURE_LEVEL_FIRST);
-        pair.nodes[leader].cx.founded = Some(pair.now);
+        pair.nodes[leader].core.cx.founded = Some(pair.now);
         pair.pass(Duration::from_secs(1));
         let expected = if reports_features { FEATURE_LEVEL } else { FEATURE_LEVEL_FIRST };
         assert_eq!(pair.nodes[leader].metadata().feature_level(), expected);
         pair.pass(NEW);
-        let Node { cx, state, .. } = &pair.nodes[leader];
+        let Core { cx, state, .. } = pair.nodes[leader].core();
         assert_eq!(state.registrations.deadline(cx), None, "a founder of an earlier version may stay");
     }
 }
@@ -349,7 +350,7 @@ fn first_leader_raises_level_if_all_founding_nodes_support_it() {
 fn leader_with_lease_reads_raises_level_when_all_members_support_it() {
     let mut pair = Pair::start(false);
     let leader = pair.leader();
-    pair.nodes[leader].cx.config.limits.lease_reads = true;
+    pair.nodes[leader].core.cx.config.limits.lease_reads = true;
     let last = |pair: &Pair| pair.nodes[leader].indexes().unwrap().last.value();
     let before = last(&pair);
     pair.query_for(leader, 30);

@@ -282,7 +282,7 @@ fn binary_without_version_1_accepts_an_unversioned_snapshot_only_if_it_is_the_in
 
 #[test]
 fn founder_assumes_that_an_installed_snapshot_has_commands() {
-    let mut cx = start(formed(), Instant::ORIGIN).cx;
+    let mut cx = start(formed(), Instant::ORIGIN).core.cx;
     cx.snapshot.as_mut().unwrap().at.index = BIRTH.index.next();
     assert!(awaits_first_command(&cx));
     cx.stats.snapshots_installed = 1;
@@ -291,7 +291,7 @@ fn founder_assumes_that_an_installed_snapshot_has_commands() {
 
 #[test]
 fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
-    let (mut cx, mut versions) = (leader().cx, BinaryVersions::default());
+    let (mut cx, mut versions) = (leader().core.cx, BinaryVersions::default());
     let introduction = |latest| Introduction {
         boot: BootId::new(1),
         rules: store(latest).rules,
@@ -309,8 +309,8 @@ fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
 #[test]
 fn founder_awaits_a_bounded_number_of_introductions() {
     let mut node = start(Durable::default(), Instant::ORIGIN);
-    let versions = &mut node.state.binary_versions;
+    let versions = &mut node.core.state.binary_versions;
     versions.unintroduced = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
-    assert_eq!([2, 3].map(|other| versions.awaits_introduction(&mut node.cx, id(other))), [true, false]);
+    assert_eq!([2, 3].map(|other| versions.awaits_introduction(&mut node.core.cx, id(other))), [true, false]);
     assert_eq!(versions.unintroduced.len(), NODES_MAX);
 }

@@ -40,7 +40,7 @@ struct World {
     index: LogIndex,
     metadata: Metadata,
     controller: Controller,
-    processes: BTreeMap<u64, Process>,
+    processes: SortedMap<u64, Process>,
     /// What was executed, and when.
     log: Vec<(Instant, Command)>,
     /// Whether leaders say who is in sync.
@@ -56,7 +56,7 @@ impl World {
             index: LogIndex::new(1),
             metadata: Metadata::default(),
             controller: Controller::start(Settings::default(), Instant::from_nanos(1_000_000_000)),
-            processes: BTreeMap::new(),
+            processes: SortedMap::new(),
             log: Vec::new(),
             copies: true,
             is_braking: false,

@@ -96,7 +96,7 @@ fn command(world: &World, random: &mut Random) -> Command {
 }
 
 /// The epochs of all partitions.
-fn epochs(metadata: &Metadata) -> BTreeMap<PartitionId, (LeaderEpoch, PartitionEpoch, Option<NodeId>)> {
+fn epochs(metadata: &Metadata) -> SortedMap<PartitionId, (LeaderEpoch, PartitionEpoch, Option<NodeId>)> {
     let of = |(topic, record): (TopicId, &Topic)| {
         let of = move |(number, partition): (u32, &Partition)| {
             let epochs = (partition.leader_epoch, partition.epoch, partition.leader);

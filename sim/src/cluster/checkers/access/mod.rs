@@ -20,8 +20,8 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
+use crate::cluster::app::names::{PROGRAMS, TOPIC, grants_of_programs};
 use crate::cluster::observe::questions::questions;
-use crate::cluster::workload::names::{PROGRAMS, TOPIC, grants_of_programs};
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
 #[derive(Clone, Default)]

@@ -9,7 +9,7 @@ use rivven_cluster::kv::{Command, Operation, Query, Range, Transaction};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
-use crate::cluster::workload::names::KEYS;
+use crate::cluster::app::names::KEYS;
 
 /// A permission that a request needs.
 pub(super) type RequiredPermission = (Access, Resource, &'static str);

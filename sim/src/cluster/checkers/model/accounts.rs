@@ -10,9 +10,9 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
 
+use crate::cluster::app::ledger::{Command, Ledger};
+use crate::cluster::app::{Executed, Ticket};
 use crate::cluster::scenario::conditions::Program;
-use crate::cluster::workload::app::{Executed, Ticket};
-use crate::cluster::workload::ledger::{Command, Ledger};
 
 #[derive(Clone)]
 pub(crate) struct Accounts {

@@ -9,7 +9,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
 
 use super::{ClientResponse, Records, Verdict, violation, who_commits};
-use crate::cluster::workload::formats::records_in;
+use crate::cluster::app::formats::records_in;
 
 impl ClientResponse {
     fn partition(&self) -> Option<PartitionId> {

@@ -28,9 +28,9 @@ use rivven_cluster::time::WallSeconds;
 pub use self::restored::Restored;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
+use crate::cluster::app::formats::{origin_of, records_in};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
-use crate::cluster::workload::formats::{origin_of, records_in};
 use crate::kit::quic::clock::WALL;
 
 mod answers;

@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 pub use self::model::Applied;
 use self::model::{Model, Replay};
 use super::{Rule, Verdict, broken};
-use crate::cluster::workload::formats::is_account;
+use crate::cluster::app::formats::is_account;
 
 /// The results that follow from the log, and those that state machines and clients have seen.
 #[derive(Clone, Default)]
@@ -365,7 +365,7 @@ mod tests {
         let read = |at: u64, keys: &[&'static str], called: u64| {
             let mut checker = checker.clone();
             let changes = checker.changes().iter().filter(|change| change.at <= index(at));
-            let last: BTreeMap<Bytes, Option<Entry>> =
+            let last: SortedMap<Bytes, Option<Entry>> =
                 changes.map(|change| (change.key.clone(), change.after.clone())).collect();
             let entry = |key: &&'static str| Some((Bytes::from(*key), last.get(key.as_bytes())?.clone()?));
             let page = Page { entries: keys.iter().filter_map(entry).collect(), at: index(at), next: None };

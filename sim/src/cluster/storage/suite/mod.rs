@@ -11,8 +11,10 @@
 //! rivven_sim::storage_suite!(my_store, MyRig);
 //! ```
 
+#[cfg(feature = "cluster")]
+mod redb_rig;
 mod rig;
-mod rigs;
+mod segment_rig;
 
 use bytes::Bytes;
 use rivven_cluster::driver::{Owner, Storage, StorageError};
@@ -27,10 +29,12 @@ use rivven_cluster::raft::{BIRTH, Entry, HardState, Membership, Position, Snapsh
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::WallSeconds;
 
+#[cfg(feature = "cluster")]
+pub use self::redb_rig::RedbRig;
 use self::rig::node;
 pub use self::rig::{Rig, owner};
-pub(crate) use self::rigs::SEGMENT_BYTES;
-pub use self::rigs::{RedbRig, SegmentRig};
+pub(crate) use self::segment_rig::SEGMENT_BYTES;
+pub use self::segment_rig::SegmentRig;
 
 use crate::kit::runtime::choice::below;
 

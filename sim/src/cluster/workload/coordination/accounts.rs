@@ -12,9 +12,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::timeout;
 
 use super::keys::Keys;
+use crate::cluster::app::formats::UNMODELLED;
 use crate::cluster::checkers::{Found, Observation, Rule};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::formats::UNMODELLED;
 use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 use crate::cluster::world::names::Names;
 

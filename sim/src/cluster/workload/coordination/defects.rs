@@ -5,8 +5,8 @@ use core::time::Duration;
 use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
-use crate::cluster::workload::ledger::{Command, Encoding, Ledger};
-use crate::cluster::workload::recorded::{poison, probe};
+use crate::cluster::app::ledger::{Command, Encoding, Ledger};
+use crate::cluster::app::recorded::{poison, probe};
 use crate::cluster::workload::stage::Actor;
 use crate::kit::faults::Window;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::kv::{Changes, Outcome, Page, Range, Transacted};
 
-use crate::cluster::workload::formats::PREFIX;
+use crate::cluster::app::formats::PREFIX;
 use crate::cluster::workload::stage::Actor;
 
 /// Number of accounts.

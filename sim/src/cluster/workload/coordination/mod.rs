@@ -5,7 +5,7 @@
 //! | participant | Takes locks and permits, runs for election, registers and meets at barriers. It releases, drops or crashes. |
 //! | accountant | Reads and writes accounts with every operation of the store, in and outside a session. |
 //! | watcher | Follows a range of keys, and resumes where it stopped. |
-//! | teller | Makes generated calls to the [ledger](super::ledger). |
+//! | teller | Makes generated calls to the [ledger](crate::cluster::app::ledger). |
 //!
 //! Their commands have no tickets, and their keys are disjoint from those of the application's clients. Everything that
 //! they learn becomes an [`Observation`](crate::cluster::checkers::Observation) for the checkers.
@@ -21,9 +21,9 @@ use rivven_cluster::rng::Stream;
 
 pub(super) use self::defects::{garble_state, probe_results, send_poison};
 use self::recipes::Recipe;
-pub use super::formats::{LIFETIME_MAX, is_transaction, transaction_in};
 use super::generator::{self, Role};
 use super::stage::Actor;
+pub use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
 /// What all programs of a run have in common.

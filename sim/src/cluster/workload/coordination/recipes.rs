@@ -10,10 +10,10 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::names::RECIPE;
 use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
 use crate::kit::runtime::choice::pick;
 

@@ -7,10 +7,10 @@ use rivven_cluster::kv::{Changes, Range, Refusal};
 use tokio::time::timeout;
 
 use super::keys::Keys;
+use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{Observation, Watched};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::names::RECIPE;
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Prefix of keys that nobody writes.

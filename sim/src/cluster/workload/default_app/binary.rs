@@ -12,7 +12,7 @@ use rivven_cluster::state_machine::{
 use rivven_cluster::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::workload::ledger::Ledger;
+use crate::cluster::app::ledger::Ledger;
 
 /// The state machine of a node.
 pub enum Binary {

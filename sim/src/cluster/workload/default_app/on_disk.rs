@@ -1,4 +1,4 @@
-//! The [ledger](crate::cluster::workload::ledger) as a [`Database`], on redb.
+//! The [ledger](crate::cluster::app::ledger) as a [`Database`], on redb.
 //!
 //! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of that one's
 //! snapshot, so that a transfer takes several pieces. The rows of the [hoarders](crate::cluster::workload) follow them.
@@ -23,9 +23,9 @@ use rivven_cluster::wire::codec;
 use rivven_cluster::{Replicated, Typed};
 
 use super::retention::{Retention, ViewAge};
+use crate::cluster::app::ledger::Ledger;
 use crate::cluster::scenario::conditions::OnDisk;
 use crate::cluster::storage::block_device::Device;
-use crate::cluster::workload::ledger::Ledger;
 
 const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");

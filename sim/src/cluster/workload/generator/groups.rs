@@ -11,9 +11,9 @@ use rivven_cluster::{GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
 use super::caller::{Caller, Made};
+use crate::cluster::app::formats::GROUP;
+use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, State, When};
-use crate::cluster::workload::formats::GROUP;
-use crate::cluster::workload::names::FIRST_TOPIC;
 use crate::cluster::workload::records::report_records;
 use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 

@@ -10,9 +10,9 @@ use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::timeout;
 
 use super::caller::{Caller, Made};
+use crate::cluster::app::formats::PREFIX;
+use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{State, When};
-use crate::cluster::workload::formats::PREFIX;
-use crate::cluster::workload::names::RECIPE;
 use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
 
 pub(super) async fn call(caller: &mut Caller) -> Made {

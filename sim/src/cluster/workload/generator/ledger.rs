@@ -10,9 +10,9 @@ use rivven_cluster::{Client, Replicated as _};
 use tokio::time::timeout;
 
 use super::caller::{Caller, Made};
+use crate::cluster::app::ledger::{Command, Ledger, Query};
 use crate::cluster::checkers::{Needs, State, When};
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::workload::ledger::{Command, Ledger, Query};
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Longest delay of an alarm.

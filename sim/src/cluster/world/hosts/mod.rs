@@ -2,6 +2,7 @@
 //!
 //! Two schedulers run these hosts: turmoil in the [turmoil world](super::turmoil), and that of [`crate::application`].
 
+pub(crate) mod boxed_disk;
 pub(crate) mod clock;
 mod disk;
 pub(crate) mod faults;

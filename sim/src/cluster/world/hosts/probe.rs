@@ -9,8 +9,8 @@ use rivven_cluster::time::Instant;
 
 use super::clock::sim_nanos;
 use super::site::Site;
+use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Checkers, Describe, Rule};
-use crate::cluster::workload::app::{Application, Recorded};
 use crate::kit::faults::FaultKind;
 use crate::kit::report::{NodeView, Picture};
 use crate::kit::trace::Record;

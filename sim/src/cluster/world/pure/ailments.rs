@@ -7,9 +7,9 @@ use rivven_cluster::raft::{self, Body};
 use super::network::link_down;
 use super::process::Process;
 use super::{World, place};
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
 use crate::kit::rule::broken;
@@ -70,7 +70,7 @@ impl<A: Application> World<A> {
 
     fn nodes(
         &self,
-    ) -> impl Iterator<Item = (u64, &Node<crate::cluster::workload::recorded::Recorded<A::Machine>>)> {
+    ) -> impl Iterator<Item = (u64, &Node<crate::cluster::app::recorded::Recorded<A::Machine>>)> {
         (1..=self.scenario.shape.nodes)
             .filter_map(|host| Some((host, self.hosts[place(host)].process.as_ref()?.node()?)))
     }

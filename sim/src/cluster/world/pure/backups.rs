@@ -10,11 +10,11 @@ use rivven_cluster::partition::log::{Change, Logs, What};
 use rivven_cluster::time::Instant;
 
 use super::World;
+use crate::cluster::app::Application;
+use crate::cluster::app::recorded::Recorded;
 use crate::cluster::checkers::{Restored, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::storage::folder::SimFolder;
-use crate::cluster::workload::app::Application;
-use crate::cluster::workload::recorded::Recorded;
 use crate::cluster::world::disk::DatabaseDisk;
 
 const SEGMENT_BYTES: u64 = 32 * 1024;

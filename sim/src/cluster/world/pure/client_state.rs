@@ -9,8 +9,8 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::time::Instant;
 
 use super::event::Attempt;
+use crate::cluster::app::{Call, Ticket};
 use crate::cluster::checkers::Attempts;
-use crate::cluster::workload::app::{Call, Ticket};
 
 /// One program.
 #[derive(Clone)]

@@ -10,10 +10,10 @@ use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
 use super::process::Process;
+use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::{Application, Call, Ticket};
 use crate::cluster::workload::default_app::RESERVE_BYTES;
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};

@@ -9,8 +9,8 @@ use rivven_cluster::primitives::to_usize;
 
 use super::event::Event;
 use super::{World, place};
+use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::listing::Listing;
 use crate::kit::faults::{Fault, FaultKind};

@@ -4,10 +4,10 @@ use rivven_cluster::flight::{Key, Payloads, Ring};
 
 use super::World;
 use super::event::Event;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::flight::replay;
 use crate::cluster::observe::recording::decode_flight;
-use crate::cluster::workload::app::Application;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 use crate::reachable;

@@ -4,9 +4,9 @@ use rivven_cluster::node::{Durable, Input, Output};
 
 use super::World;
 use super::event::Event;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::{node_id, owner};
 use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;

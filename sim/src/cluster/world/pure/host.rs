@@ -6,9 +6,9 @@ use rivven_cluster::state_machine::StateMachine;
 
 use super::event::Event;
 use super::process::Process;
+use crate::cluster::app::Application;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::disk::DatabaseImage;
 use crate::cluster::world::disk::NodeDisk;
 use crate::cluster::world::names::Address;

@@ -4,8 +4,8 @@ use rivven_cluster::node::{Event, Message, Output, Reply};
 
 use super::process::Process;
 use super::{World, place};
+use crate::cluster::app::{Application, Executed, Ticket};
 use crate::cluster::checkers::Rule;
-use crate::cluster::workload::app::{Application, Executed, Ticket};
 use crate::kit::report::{Kind, Lane, NodeView};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 use crate::reachable;

@@ -7,8 +7,8 @@ use rivven_cluster::node::Durable;
 
 use super::process::Process;
 use super::{World, place};
+use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::identities::owner;
 use crate::kit::runtime::MILLISECOND;
 

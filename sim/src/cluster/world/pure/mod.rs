@@ -77,13 +77,14 @@ use super::names::Names;
 use super::phases::Phases;
 use super::roster::Roster;
 use super::{Options, Report};
+use crate::cluster::app::Application;
+use crate::cluster::app::erased::Erased;
+use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Exemption};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::releases::Release;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::storage::offline::Copy;
-use crate::cluster::workload::app::Application;
-use crate::cluster::workload::history::History;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
@@ -92,6 +93,19 @@ use crate::kit::runtime::arrivals::Arrivals;
 use crate::kit::runtime::choice::Choices;
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::trace::Trace;
+
+/// Runs a scenario with an application, to its end or to the first violation.
+///
+/// The report is that of [`World::run`], but your crate does not compile the world for its own types.
+#[must_use]
+pub fn run(scenario: Scenario, app: impl Application, options: Options) -> Report {
+    run_erased(scenario, Erased::new(app), options)
+}
+
+#[inline(never)]
+fn run_erased(scenario: Scenario, app: Erased<'_>, options: Options) -> Report {
+    World::new(scenario, app, options).run()
+}
 
 /// Returns the index of a host or a client, which are numbered from 1.
 fn place(number: u64) -> usize {
@@ -109,6 +123,8 @@ fn link_key(node: u64, peer: u64) -> u64 {
 }
 
 /// A cluster with its clients and faults, at one point of simulated time.
+///
+/// Use it to step through a run, or to fork one. For a whole run, [`run`] compiles much faster.
 pub struct World<A: Application> {
     scenario: Scenario,
     /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.

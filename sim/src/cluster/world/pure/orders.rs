@@ -5,10 +5,10 @@ use rivven_cluster::raft::Role;
 
 use super::World;
 use super::event::Event;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::HostCommand;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;

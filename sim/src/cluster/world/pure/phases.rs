@@ -6,9 +6,9 @@ use super::World;
 use super::client_state::Client;
 use super::event::Event;
 use super::process::Process;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::phases::INTERVAL;
 use crate::kit::runtime::MILLISECOND;
 

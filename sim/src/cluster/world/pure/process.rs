@@ -21,10 +21,10 @@ use rivven_cluster::wire::codec;
 use super::claims::Claims;
 use super::event::Attempt;
 use super::interface::{Duty, Interface};
+use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::ReplicaState;
 use crate::cluster::releases::ReleasedNode;
 use crate::cluster::releases::protocol::{self, Files, Turn};
-use crate::cluster::workload::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::world::names::Address;
 
 /// What a process runs.

@@ -10,7 +10,7 @@ use rivven_cluster::primitives::to_usize;
 use super::event::{Attempt, Event};
 use super::links::LinkMessage;
 use super::{World, client_key};
-use crate::cluster::workload::app::Application;
+use crate::cluster::app::Application;
 use crate::kit::faults::Transition;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};

@@ -6,7 +6,7 @@ use rivven_cluster::raft::Body;
 
 use super::World;
 use super::event::Event;
-use crate::cluster::workload::app::Application;
+use crate::cluster::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
 

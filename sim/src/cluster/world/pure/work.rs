@@ -15,7 +15,7 @@ use rivven_cluster::session::Proposal;
 use super::World;
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::workload::app::Application;
+use crate::cluster::app::Application;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::reachable;

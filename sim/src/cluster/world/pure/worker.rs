@@ -14,9 +14,9 @@ use rivven_cluster::session::Proposal;
 
 use super::World;
 use super::client_state::{PendingCall, Worker};
+use crate::cluster::app::history::Outcome;
+use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::app::{Application, Call, Ticket};
-use crate::cluster::workload::history::Outcome;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Record;
 use crate::reachable;

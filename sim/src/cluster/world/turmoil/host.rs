@@ -18,14 +18,15 @@ use tokio::sync::Notify;
 use super::clients::embedded_actor;
 use super::shared::{Installation, Shared, host_name};
 use super::witness::Witness;
+use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::observe::recording::Recording;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::{Application, Recorded};
 use crate::cluster::workload::embedder::Embedder;
+use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::Probe;
@@ -142,7 +143,15 @@ where
         (shared.site.client_sockets(host, &hardware, seed), shared.renewals.credentials(Caller::Operator));
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
-    let node = RaftNode::start_simulated(builder, parts, sockets, operator, spawn, machine, observers);
+    let node = RaftNode::start_simulated(
+        builder,
+        with_boxed_disk(parts),
+        sockets,
+        operator,
+        spawn,
+        machine,
+        observers,
+    );
     lock(&hardware.disk).database.settle();
     let node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(id);

@@ -6,11 +6,11 @@ use rivven_cluster::time::WallSeconds;
 use turmoil::Sim;
 
 use super::run::Run;
+use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
-use crate::cluster::workload::app::Application;
 use crate::cluster::world::hosts::clock::WALL;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};

@@ -5,8 +5,8 @@ use turmoil::Sim;
 
 use super::run::Run;
 use super::shared::host_name;
+use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::app::Application;
 use crate::cluster::workload::stage::HostCommand;
 use crate::kit::faults::Fault;
 use crate::reachable;

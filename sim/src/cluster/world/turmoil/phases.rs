@@ -6,7 +6,7 @@ use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::run::Run;
-use crate::cluster::workload::app::Application;
+use crate::cluster::app::Application;
 use crate::cluster::world::phases::INTERVAL;
 
 impl<A> Run<A>

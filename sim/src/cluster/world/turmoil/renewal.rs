@@ -9,9 +9,9 @@ use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::WALL_ORIGIN_UNIX;
 
+use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::names::PROGRAMS;
 use crate::cluster::world::hosts::clock::{WALL, sim_nanos};
 use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
 

@@ -9,9 +9,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::sync::Notify;
 
 use super::renewal::Renewals;
+use crate::cluster::app::history::History;
 use crate::cluster::observe::recording::Recordings;
 use crate::cluster::workload::embedder::Past;
-use crate::cluster::workload::history::History;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;

@@ -9,9 +9,9 @@ use rivven_cluster::quic::{Answered, Client, ClientError, ClientSession, Committ
 use rivven_cluster::rng::Seed;
 use tokio::time::timeout;
 
+use crate::cluster::app::history::{History, Outcome};
+use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::app::{Application, Call, Ticket};
-use crate::cluster::workload::history::{History, Outcome};
 use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};

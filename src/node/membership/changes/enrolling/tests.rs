@@ -82,7 +82,7 @@ fn each_key_consumes_one_token_use_and_gets_one_unused_id() {
     cluster.ask(cluster.leader(), Caller::Operator, removal);
     let ids = [1, 1, 2, 3, 2].map(|key| admit(&mut cluster, key, 20));
     assert_eq!(ids, [Ok(10), Ok(10), Ok(11), refused(JoinRefusal::UsedUp), Ok(11)]);
-    let state = &cluster.nodes[&1].cx.cluster_state;
+    let state = &cluster.nodes[&1].core.cx.cluster_state;
     assert_eq!(ClusterState::restore(&state.snapshot(b"")).unwrap().0, *state);
 }
 
@@ -137,7 +137,7 @@ fn member_is_replaced_only_after_silence_timeout() {
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(voters(&cluster).contains(&4));
     assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&former));
-    assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
+    assert!(cluster.nodes[&1].core.cx.cluster_state.enrollment().admissions.is_empty());
 }
 
 fn voters(cluster: &Cluster<KeyValue>) -> Vec<u64> {
@@ -216,7 +216,7 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     }
     cluster.pass(silence() * 2);
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
-    assert!(cluster.nodes[&4].cx.cluster_state.enrollment().admissions.is_empty());
+    assert!(cluster.nodes[&4].core.cx.cluster_state.enrollment().admissions.is_empty());
 }
 
 fn create_topic(cluster: &mut Cluster<KeyValue>, name: &str, nodes: &[u64]) {
@@ -360,7 +360,7 @@ fn the_leader_checks_the_proof_of_the_token_itself() {
             EnrollmentResponse::Refused(JoinRefusal::Forged)
         );
     }
-    assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
+    assert!(cluster.nodes[&1].core.cx.cluster_state.enrollment().admissions.is_empty());
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn suspended_predecessor_is_removed_without_waiting_and_before_its_successor_is_
     let mut cluster = with_token();
     let former = id(lose_a_follower(&mut cluster));
     let (leader, change) = (cluster.leader(), raft::Change::one(Step::Suspend(former)));
-    cluster.nodes.get_mut(&leader).unwrap().cx.handle_raft(raft::Input::Change { id: None, change });
+    cluster.nodes.get_mut(&leader).unwrap().core.cx.handle_raft(raft::Input::Change { id: None, change });
     cluster.execute("commits the suspension");
     cluster.start(4, KeyValue::default()).unwrap();
     let mut reasons = Vec::new();
@@ -396,7 +396,7 @@ fn leader_with_admission(level: u16) -> Node<KeyValue> {
     let mut node = elected(start(formed_at(level), Instant::ORIGIN));
     let EnrollmentRequest::Change(creation) = create() else { unreachable!() };
     for change in [creation, Change::Admit(id(3), successor_of(2))] {
-        enroll(&mut node.cx, change).unwrap();
+        enroll(&mut node.core.cx, change).unwrap();
         commit(&mut node);
     }
     node
@@ -405,8 +405,8 @@ fn leader_with_admission(level: u16) -> Node<KeyValue> {
 /// Reviews the admissions every hour for two days of cluster time, in which no member is steady.
 fn review_for_two_days(node: &mut Node<KeyValue>) {
     for _ in 0..48 {
-        node.cx.leads_since = Some((node.cx.now, node.cx.cluster_time().after(SECOND * 3600)));
-        review_enrollment(&mut node.cx, &BTreeSet::new());
+        node.core.cx.leads_since = Some((node.core.cx.now, node.core.cx.cluster_time().after(SECOND * 3600)));
+        review_enrollment(&mut node.core.cx, &BTreeSet::new());
         commit(node);
     }
 }
@@ -416,7 +416,7 @@ fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows
     for (level, open) in [(ENROLLMENT, 0), (AMENDMENTS, 1)] {
         let mut node = leader_with_admission(level);
         review_for_two_days(&mut node);
-        assert_eq!(pending_joins(&node.cx).len(), open, "level {level}");
+        assert_eq!(pending_joins(&node.core.cx).len(), open, "level {level}");
     }
 }
 
@@ -424,9 +424,9 @@ fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows
 fn admission_that_cannot_be_amended_is_repeated_only_with_the_same_predecessor() {
     let node = leader_with_admission(ENROLLMENT);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
-    assert_eq!(preview(&node.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+    assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
     let corrected = JoiningNode { replaces: Some(id(1)), ..successor_of(2) };
-    assert_eq!(preview(&node.cx, &corrected), Err(JoinRefusal::NotCorrectable(id(3))));
+    assert_eq!(preview(&node.core.cx, &corrected), Err(JoinRefusal::NotCorrectable(id(3))));
 }
 
 #[test]
@@ -434,14 +434,14 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
     for has_successor in [false, true] {
         let mut node = leader_with_admission(AMENDMENTS);
         if has_successor {
-            enroll(&mut node.cx, Change::Admit(id(4), successor_of(3))).unwrap();
+            enroll(&mut node.core.cx, Change::Admit(id(4), successor_of(3))).unwrap();
         }
         for step in [Step::AddLearner(id(3)), Step::Remove(id(3))] {
-            node.cx.handle_raft(raft::Input::Change { id: None, change: raft::Change::one(step) });
+            node.core.cx.handle_raft(raft::Input::Change { id: None, change: raft::Change::one(step) });
             commit(&mut node);
         }
         review_for_two_days(&mut node);
-        let enrollment = node.cx.cluster_state.enrollment();
+        let enrollment = node.core.cx.cluster_state.enrollment();
         assert_eq!(enrollment.predecessors(id(4)).last(), has_successor.then_some(id(2)));
         assert_eq!(enrollment.admissions.contains_key(&id(3)), has_successor);
     }
@@ -450,10 +450,10 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
 #[test]
 fn successor_inherits_the_vote_of_a_promoted_standby() {
     let mut node = leader_with_admission(AMENDMENTS);
-    let mut listing = node.cx.listing();
+    let mut listing = node.core.cx.listing();
     listing.votes = false;
-    crate::node::membership::join::record_listing(&mut node.cx, id(2), listing);
+    crate::node::membership::join::record_listing(&mut node.core.cx, id(2), listing);
     commit(&mut node);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
-    assert_eq!(preview(&node.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+    assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
 }

@@ -29,7 +29,7 @@ fn leader(level: u16) -> Node<KeyValue> {
 /// Returns the same leader at the moment at which its lease begins.
 fn leader_with_lease() -> Node<KeyValue> {
     let mut node = leader(LEASES);
-    let now = node.cx.now;
+    let now = node.core.cx.now;
     let outputs = read(&mut node, now, 1);
     assert_eq!(answered(confirm(&mut node, &outputs)), [1]);
     node
@@ -77,7 +77,7 @@ fn answered(outputs: Vec<Output>) -> Vec<u64> {
 /// Checks that each read needs a round of its own.
 #[track_caller]
 fn assert_no_lease(node: &mut Node<KeyValue>) {
-    let now = node.cx.now;
+    let now = node.core.cx.now;
     for request in [11, 12] {
         let outputs = read(node, now, request);
         assert!(!rounds(&outputs).is_empty(), "{outputs:?}");
@@ -88,7 +88,7 @@ fn assert_no_lease(node: &mut Node<KeyValue>) {
 #[test]
 fn a_read_under_a_lease_needs_no_message() {
     let mut node = leader_with_lease();
-    let now = node.cx.now;
+    let now = node.core.cx.now;
     let outputs = read(&mut node, now, 2);
     assert!(!outputs.iter().any(|output| matches!(output, Output::Send { .. })), "{outputs:?}");
     assert_eq!(answered(outputs), [2]);
@@ -98,7 +98,7 @@ fn a_read_under_a_lease_needs_no_message() {
 #[test]
 fn a_lease_ends_in_time_unless_a_read_in_its_second_half_renews_it() {
     let mut node = leader_with_lease();
-    let began = node.cx.now;
+    let began = node.core.cx.now;
     let early = read(&mut node, began + LENGTH / 2, 2);
     assert_eq!((rounds(&early).len(), answered(early)), (0, vec![2]));
     let late = read(&mut node, began + LENGTH - MILLISECOND, 3);
@@ -118,7 +118,7 @@ fn a_lease_is_shorter_than_the_election_timeout_and_a_very_short_timeout_gives_n
 fn leadership_transfer_disables_lease_for_rest_of_term() {
     let mut node = leader_with_lease();
     let request = Request::HandOver { to: Some(id(2)) };
-    node.handle(node.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
     settle(&mut node);
     assert_eq!(node.standing().unwrap().role, Role::Leader, "the transfer takes time, and can fail");
     assert_no_lease(&mut node);
@@ -127,7 +127,7 @@ fn leadership_transfer_disables_lease_for_rest_of_term() {
 #[test]
 fn after_a_change_of_the_members_the_lease_needs_a_new_round() {
     let mut node = leader_with_lease();
-    let late = node.cx.now + LENGTH - MILLISECOND;
+    let late = node.core.cx.now + LENGTH - MILLISECOND;
     let renewal = read(&mut node, late, 2);
     let address = "node3:9093".parse().unwrap();
     let request = Request::AddMember { node: id(3), address, votes: true };
@@ -154,7 +154,7 @@ fn below_its_feature_level_there_is_no_lease() {
 fn a_restarted_voter_elects_no_leader_before_every_lease_has_ended() {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
-    let ends = Instant::ORIGIN + node.cx.config.timing.election_timeout.start;
+    let ends = Instant::ORIGIN + node.core.cx.config.timing.election_timeout.start;
     assert!(votes(&mut node, ends - MILLISECOND).is_empty());
     assert_eq!(node.status().stats.refused.get(&Refusal::VotePromised), Some(&1));
     assert_eq!(votes(&mut node, ends), [true]);

@@ -11,10 +11,10 @@ use rivven_cluster::primitives::{lock, to_usize};
 use tokio::time::Instant;
 
 use super::reads::look_up;
+use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::workload::generator::caller::{Caller, Made};
-use crate::cluster::workload::names::FIRST_TOPIC;
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Makes a change, until all nodes are healed.

@@ -5,11 +5,8 @@
 //! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
 //! before the state machine sees the command.
 
-mod application;
-
-pub use self::application::{Application, Call};
 #[doc(hidden)]
 pub use super::default_app::DefaultApp as KeyValueApp;
-pub use super::recorded::{Executed, Recorded, SessionEnd};
-pub use super::ticket::Ticket;
-pub use crate::kit::linearizability::{RegisterAction, RegisterCall};
+pub use crate::cluster::app::{
+    Application, Call, Executed, Recorded, RegisterAction, RegisterCall, SessionEnd, Ticket,
+};

@@ -6,7 +6,7 @@ use rivven_cluster::partition::records;
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::wire::codec;
 
-use super::app::Ticket;
+use super::ticket::Ticket;
 
 /// First part of all keys of this workload, except those of the recipes. It is short, because the store tells the
 /// compacted changes of keys apart by their first 16 bytes.
@@ -19,10 +19,10 @@ pub const LIFETIME_MAX: u64 = 3;
 const TRANSACTION: u8 = 0xc1;
 
 /// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
-pub(super) const UNMODELLED: &str = "atomic key";
+pub(crate) const UNMODELLED: &str = "atomic key";
 
 /// Format of the opaque batches. Their bytes are encoded records.
-pub(super) const FORMAT: u8 = 7;
+pub(crate) const FORMAT: u8 = 7;
 
 /// Name of the group.
 pub(crate) const GROUP: &str = "workers";
@@ -45,7 +45,7 @@ pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
 }
 
 /// Returns the start of the value of a record, for a producer that sends its records in the order of their numbers.
-pub(super) fn ordered_value(producer: u64, number: u64) -> Vec<u8> {
+pub(crate) fn ordered_value(producer: u64, number: u64) -> Vec<u8> {
     format!("record {producer}/{number} ").into_bytes()
 }
 

@@ -2,24 +2,24 @@
 
 /// What a state machine was asked at the last marks. Lengths are in bytes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Marks {
+pub(crate) struct Marks {
     /// The limit and the state machine's answer at the present mark, until the state is encoded or changes.
     open: Option<(usize, Option<bool>)>,
     /// Length of the last encoding at a mark, and whether that was at the previous one.
     measured: usize,
     was_encoded: bool,
-    pub(super) fault: Option<&'static str>,
+    pub(crate) fault: Option<&'static str>,
 }
 
 impl Marks {
     /// Records that a node asks whether the state is larger than `limit`.
-    pub(super) fn asked(mut self, limit: usize, is_larger: Option<bool>) -> Marks {
+    pub(crate) fn asked(mut self, limit: usize, is_larger: Option<bool>) -> Marks {
         self = self.passed();
         Marks { open: Some((limit, is_larger)), ..self }
     }
 
     /// Records that the state is encoded.
-    pub(super) fn encoded(mut self, length: usize) -> Marks {
+    pub(crate) fn encoded(mut self, length: usize) -> Marks {
         let Some((limit, _)) = self.open.take() else { return self };
         if self.was_encoded && length.min(self.measured) > 2 * limit {
             self.fault = Some("encodes a large state at each comparison");
@@ -28,7 +28,7 @@ impl Marks {
     }
 
     /// Records that the node has left the mark.
-    pub(super) fn passed(mut self) -> Marks {
+    pub(crate) fn passed(mut self) -> Marks {
         let Some((limit, is_larger)) = self.open.take() else { return self };
         if is_larger == Some(false) && self.measured <= limit {
             self.fault = Some("does not compare a small state");

@@ -17,29 +17,29 @@ const OVERTAKEN_MAX: u64 = 3;
 
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Alarms {
+pub(crate) struct Alarms {
     pending: BTreeSet<Duration>,
     /// Sum of the log indexes at which alarms have rung. It differs between nodes that were called at other ones.
     rung: u64,
     /// Cluster time of the last alarm that was set or has rung.
-    pub(super) latest: Duration,
+    pub(crate) latest: Duration,
     /// Number of commands that have found the first alarm overdue, and the time of the last one.
     overtaken: (u64, Duration),
     has_rung_early: bool,
 }
 
 impl Alarms {
-    pub(super) fn set(&mut self, context: &Context, delay: Duration) {
+    pub(crate) fn set(&mut self, context: &Context, delay: Duration) {
         self.latest = context.time;
         let count = if delay.as_millis() % CROWD_EVERY == 1 { CROWD } else { 1 };
         self.pending.extend((0..count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
     }
 
-    pub(super) fn next(&self) -> Option<Duration> {
+    pub(crate) fn next(&self) -> Option<Duration> {
         self.pending.first().copied()
     }
 
-    pub(super) fn ring(&mut self, context: &Context) {
+    pub(crate) fn ring(&mut self, context: &Context) {
         let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
         self.has_rung_early |= !is_due(self);
         self.latest = context.time;
@@ -53,7 +53,7 @@ impl Alarms {
     }
 
     /// Notes the time of a command.
-    pub(super) fn note_command(&mut self, context: &Context) {
+    pub(crate) fn note_command(&mut self, context: &Context) {
         let (count, last) = self.overtaken;
         let is_overdue =
             context.feature_level >= TIMERS && self.next().is_some_and(|next| next < context.time);
@@ -62,7 +62,7 @@ impl Alarms {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if self.has_rung_early {
             return Err("a timer has fired before its deadline".to_owned());
         }

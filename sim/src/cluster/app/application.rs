@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{DatabaseResult, StateMachine};
 
+use crate::cluster::app::ticket::Ticket;
 use crate::cluster::storage::block_device::Device;
-use crate::cluster::workload::ticket::Ticket;
 use crate::kit::linearizability::RegisterCall;
 
 /// A state machine and its workload. The [guide](crate::guide) has a complete example.

@@ -1,10 +1,10 @@
-//! The stores of this project on simulated disks, for the test suite.
+//! The segment log on a simulated disk, for the test suite.
 
-use rivven_cluster::driver::{RedbStorage, SegmentStorage, StorageError};
+use rivven_cluster::driver::{SegmentStorage, StorageError};
 use rivven_cluster::rng::Stream;
 
 use super::{Rig, owner};
-use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::cluster::storage::folder::SimFolder;
 
 /// The segment log on a simulated folder, with segments of a few batches.
@@ -44,58 +44,6 @@ impl Rig for SegmentRig {
 
     fn kill(&self, place: usize, random: &mut Stream) {
         self.0.cut_after(place, Cut::Killed, random);
-    }
-
-    fn fail_next_sync(&self) {
-        self.0.set_disk_faults(DiskFaults { fails_next_sync: true, ..self.0.disk_faults() });
-    }
-
-    fn drop_pages(&self) {
-        self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
-    }
-
-    fn rot(&self, random: &mut Stream) {
-        self.0.rot(random);
-    }
-}
-
-/// redb on a simulated block device. The device draws the point of a power loss.
-pub struct RedbRig(Device);
-
-impl Rig for RedbRig {
-    type Store = RedbStorage;
-
-    fn empty() -> RedbRig {
-        RedbRig(Device::default())
-    }
-
-    fn open(&self) -> Result<RedbStorage, StorageError> {
-        let device = self.0.attach();
-        device.make("the suite", &owner())?;
-        RedbStorage::open_backend(device, "the suite", &owner())
-    }
-
-    fn copy(&self) -> RedbRig {
-        let device = Device::default();
-        device.replace(self.0.image());
-        RedbRig(device)
-    }
-
-    fn settle(&self) {
-        self.0.settle();
-    }
-
-    fn cuts(&self) -> usize {
-        6
-    }
-
-    fn cut(&self, place: usize, random: &mut Stream) {
-        let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][place % 3];
-        self.0.cut(cut, random);
-    }
-
-    fn kill(&self, _place: usize, random: &mut Stream) {
-        self.0.cut(Cut::Killed, random);
     }
 
     fn fail_next_sync(&self) {

@@ -10,7 +10,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::workload::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
+use crate::cluster::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 
 /// One call of one client. Times are in nanoseconds from the start of the run.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -1,0 +1,198 @@
+//! An application without its types, so that one copy of the pure world serves all applications.
+//!
+//! Each state machine and each client's memory refers to the application. So no method needs a downcast, which would require
+//! `'static`.
+
+use core::ops::{Deref, DerefMut};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use rivven_cluster::quic::IndirectMachine;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{DatabaseResult, StateMachine};
+
+use super::application::{Application, Call};
+use super::ticket::Ticket;
+use crate::cluster::storage::block_device::Device;
+use crate::kit::linearizability::RegisterCall;
+
+#[derive(Clone)]
+pub(crate) struct Erased<'a>(Rc<dyn AnyApplication<'a> + 'a>);
+
+impl<'a> Erased<'a> {
+    pub(crate) fn new(app: impl Application + 'a) -> Erased<'a> {
+        Erased(Rc::new(Rc::new(app)))
+    }
+}
+
+/// Declares the methods that mention none of the application's types, or forwards them to a target.
+macro_rules! untyped_methods {
+    ($self:ident $(=> $target:expr)?) => {
+        method!($self $(=> $target)?, releases() -> u16);
+        method!($self $(=> $target)?, describe_command(command: &[u8]) -> Option<String>);
+        method!($self $(=> $target)?, describe_answer(command: &[u8], answer: &[u8]) -> Option<String>);
+        method!($self $(=> $target)?, register(call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall>);
+        method!($self $(=> $target)?, coordinates() -> bool);
+        method!($self $(=> $target)?, has_hoarders() -> bool);
+        method!($self $(=> $target)?, is_built_in() -> bool);
+        method!($self $(=> $target)?, burst_at() -> Option<u64>);
+        method!($self $(=> $target)?, silent_command(value: u64) -> Option<Bytes>);
+    };
+}
+
+macro_rules! method {
+    ($self:ident, $method:ident($($name:ident: $type:ty),*) -> $result:ty) => {
+        fn $method(&$self $(, $name: $type)*) -> $result;
+    };
+    ($self:ident => $target:expr, $method:ident($($name:ident: $type:ty),*) -> $result:ty) => {
+        fn $method(&$self $(, $name: $type)*) -> $result {
+            $target.$method($($name),*)
+        }
+    };
+}
+
+// A default method would silently replace the application's.
+#[deny(clippy::missing_trait_methods)]
+impl<'a> Application for Erased<'a> {
+    type Machine = Machine<'a>;
+    /// `None` before the first call of the client.
+    type Memory = Option<Box<dyn AnyMemory<'a> + 'a>>;
+
+    untyped_methods!(self => self.0);
+
+    fn machine(&self) -> Machine<'a> {
+        self.0.machine()
+    }
+
+    fn machine_of(&self, release: u16) -> Machine<'a> {
+        self.0.machine_of(release)
+    }
+
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>> {
+        self.0.machine_on(release, disk)
+    }
+
+    fn impostor(&self) -> Option<Machine<'a>> {
+        self.0.impostor()
+    }
+
+    fn check(&self, IndirectMachine(machine): &Machine<'a>) -> Result<(), String> {
+        machine.0.check()
+    }
+
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
+        memory.get_or_insert_with(|| self.0.memory()).call(ticket, choices)
+    }
+
+    fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
+        memory.get_or_insert_with(|| self.0.memory()).told(call, answer);
+    }
+}
+
+trait AnyApplication<'a> {
+    untyped_methods!(self);
+    fn machine(&self) -> Machine<'a>;
+    fn machine_of(&self, release: u16) -> Machine<'a>;
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>>;
+    fn impostor(&self) -> Option<Machine<'a>>;
+    fn memory(&self) -> Box<dyn AnyMemory<'a> + 'a>;
+}
+
+impl<'a, A: Application + 'a> AnyApplication<'a> for Rc<A> {
+    untyped_methods!(self => **self);
+
+    fn machine(&self) -> Machine<'a> {
+        erase(self, A::machine(self))
+    }
+
+    fn machine_of(&self, release: u16) -> Machine<'a> {
+        erase(self, A::machine_of(self, release))
+    }
+
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>> {
+        Ok(erase(self, A::machine_on(self, release, disk)?))
+    }
+
+    fn impostor(&self) -> Option<Machine<'a>> {
+        Some(erase(self, A::impostor(self)?))
+    }
+
+    fn memory(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+        Box::new(WithApp { app: Rc::clone(self), value: A::Memory::default() })
+    }
+}
+
+#[derive(Clone)]
+struct WithApp<A, T> {
+    app: Rc<A>,
+    value: T,
+}
+
+type Machine<'a> = IndirectMachine<CheckedMachine<'a>>;
+
+fn erase<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> Machine<'a> {
+    IndirectMachine(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
+}
+
+/// Points to a state machine, and can check its invariants.
+pub(crate) struct CheckedMachine<'a>(Box<dyn AnyMachine<'a> + 'a>);
+
+impl<'a> Deref for CheckedMachine<'a> {
+    type Target = dyn StateMachine + 'a;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.get()
+    }
+}
+
+impl DerefMut for CheckedMachine<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.0.get_mut()
+    }
+}
+
+trait AnyMachine<'a> {
+    fn get(&self) -> &(dyn StateMachine + 'a);
+    fn get_mut(&mut self) -> &mut (dyn StateMachine + 'a);
+    fn check(&self) -> Result<(), String>;
+}
+
+impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
+    fn get(&self) -> &(dyn StateMachine + 'a) {
+        &self.value
+    }
+
+    fn get_mut(&mut self) -> &mut (dyn StateMachine + 'a) {
+        &mut self.value
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.app.check(&self.value)
+    }
+}
+
+pub(crate) trait AnyMemory<'a> {
+    fn call(&mut self, ticket: Ticket, choices: &mut Stream) -> Call;
+    fn told(&mut self, call: &Call, answer: &[u8]);
+    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a>;
+}
+
+impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
+    fn call(&mut self, ticket: Ticket, choices: &mut Stream) -> Call {
+        self.app.call(&mut self.value, ticket, choices)
+    }
+
+    fn told(&mut self, call: &Call, answer: &[u8]) {
+        self.app.told(&mut self.value, call, answer);
+    }
+
+    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+        Box::new(self.clone())
+    }
+}
+
+impl<'a> Clone for Box<dyn AnyMemory<'a> + 'a> {
+    fn clone(&self) -> Self {
+        self.copy()
+    }
+}

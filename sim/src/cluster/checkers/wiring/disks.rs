@@ -1,0 +1,168 @@
+//! (Ours) Tells the checkers what faults have done to a disk, and what a starting node finds on it.
+
+use rivven_cluster::node::Durable;
+
+use crate::cluster::checkers::Checkers;
+use crate::cluster::checkers::exemptions::Exemption;
+use crate::cluster::checkers::resources::{LogUsage, Resources};
+use crate::kit::rule::Rule;
+
+impl Checkers {
+    /// Records that the disk of `node` was emptied. The node starts again from nothing.
+    pub fn disk_emptied(&mut self, node: u64) {
+        self.databases.may_lack_state(node);
+        self.forgetful.insert(node);
+        self.last_at_wipe = self.last;
+        self.set_aside.remove(&node);
+        if !self.clusters.is_elsewhere(node) {
+            self.suspects.remove(&node);
+        }
+        self.committed.emptied(node);
+        self.promises.emptied(node);
+        self.stored.emptied(node);
+        self.records.emptied(node);
+    }
+
+    /// Checks whether the disk of `node` was ever emptied.
+    pub fn was_emptied(&self, node: u64) -> bool {
+        self.forgetful.contains(&node)
+    }
+
+    /// Checks whether an entry was committed that no log had when the last disk was emptied.
+    pub fn has_committed_since_wipe(&self) -> bool {
+        self.commit > self.last_at_wipe
+    }
+
+    /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
+    /// happen on a sound disk.
+    pub fn starts_after_quarantine(&mut self, node: u64) {
+        if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
+            let (rule, what) = if self.decayed.contains(&node) {
+                (Rule::Repair, "quarantines its store, although only records are damaged")
+            } else {
+                (Rule::Invariant, "takes a sound disk for a damaged one")
+            };
+            self.broken(rule, format!("node {node} {what}"));
+        }
+        self.decayed.remove(&node);
+        self.disk_emptied(node);
+        self.begins_again.insert(node);
+        self.set_aside.insert(node);
+        self.started(node, &Durable::default());
+    }
+
+    /// Records that `node` refuses to start on its disk, which must be a damaged one.
+    pub fn refuses_to_start(&mut self, node: u64, error: &str) {
+        if !self.suspects(node) {
+            self.broken(Rule::Invariant, format!("node {node} refuses to start on a sound disk: {error}"));
+        }
+    }
+
+    /// Checks whether `node` has set its damaged store aside.
+    pub fn has_set_aside(&self, node: u64) -> bool {
+        self.set_aside.contains(&node)
+    }
+
+    /// Records that the disk of `node` may have lost or changed data without an error.
+    pub fn suspect(&mut self, node: u64) {
+        self.exempt(Exemption::DamagedNodeExcused);
+        self.suspects.insert(node);
+    }
+
+    /// Records that records of `node` have decayed.
+    pub fn has_decayed(&mut self, node: u64) {
+        self.decayed.insert(node);
+    }
+
+    /// Records damage that could be repaired and is still there, or that there is none. The run does not end before that.
+    pub fn awaits_repair(&mut self, unrepaired: Option<String>) {
+        self.unrepaired = unrepaired.filter(|_| !self.ignored.contains(&Rule::Repair));
+    }
+
+    /// Describes that damage.
+    pub fn unrepaired(&self) -> Option<String> {
+        self.unrepaired.clone()
+    }
+
+    /// Records one more damage of the disk of `node`.
+    pub fn damaged(&mut self, node: u64) {
+        self.suspect(node);
+        self.stored.damaged(node);
+    }
+
+    /// Records that the disk of `node` was replaced by an older copy.
+    pub fn roll_back(&mut self, node: u64) {
+        self.suspect(node);
+        self.stored.replaced(node);
+        self.forgive(Exemption::RevertedDisk);
+    }
+
+    /// Checks whether the disk of `node` may have lost or changed data without an error.
+    pub fn suspects(&self, node: u64) -> bool {
+        self.suspects.contains(&node)
+    }
+
+    /// Checks the size of the data directory of an idle node.
+    pub(crate) fn measure_log(&mut self, node: u64, usage: LogUsage) {
+        self.judge(Rule::Resources, Resources.log(node, usage));
+    }
+
+    /// Records that a process of `node` started with this durable state.
+    pub fn started(&mut self, node: u64, durable: &Durable) {
+        if self.clusters.is_elsewhere(node) {
+            return;
+        }
+        if let Some(time) = self.cluster_time.as_mut().filter(|_| self.latest_leader.1 == node) {
+            time.forget_after(durable.hard_state.term);
+        }
+        self.conservation.started(node);
+        self.access.started(node);
+        self.tokens.started(node);
+        self.steps.started(node);
+        self.machines.started(node);
+        self.compaction.started(node);
+        self.links.started(node);
+        if let Some(time) = &mut self.cluster_time {
+            time.started(node);
+        }
+        if let Some(votes) = &mut self.votes {
+            votes.started(node, durable.standing.cluster().is_some(), self.now);
+        }
+        self.read_indexes.started(node);
+        self.readiness.started(node);
+        let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);
+        if let Some(damage) = durable.logs.damage().filter(|_| is_sound) {
+            self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
+        }
+        self.copies.written(&durable.entries);
+        // A store may overlook that it has lost some data. But it must notice that all data is gone.
+        let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
+        let kept = self.promises.started(node, durable);
+        let verdict = self.stored.started(node, durable, kept.is_ok());
+        self.count_all(Rule::Stored, u64::from(durable.snapshot.is_some()));
+        match kept {
+            // The store could not detect this: its newest blocks were misdirected or damaged.
+            Err(_) if self.suspects.contains(&node) && !is_forgotten => {
+                self.note(verdict);
+                self.forgive(Exemption::RevertedDisk);
+            }
+            kept => self.note(kept),
+        }
+        self.formation.stands(node, &durable.standing);
+        let verdict = self.logs.started(node, durable);
+        self.note(verdict);
+        self.monotone.started(node);
+        self.append_only.started(node);
+        self.gossip.started(node);
+        self.metadata.started(node);
+        self.records.started(node, durable);
+        self.commands.started(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
+    }
+
+    pub(super) fn has_repaired(&mut self, node: u64) {
+        self.count(Rule::Repair);
+        if !self.suspects(node) && !self.decayed.contains(&node) {
+            self.broken(Rule::Repair, format!("node {node} replaces data on a sound disk"));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! (Ours) Passes the calls, snapshots and databases of the state machines to the checkers.
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::SYSTEM_KEYS;
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Durable, Node};
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::state_machine::StateMachine;
+
+use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
+use crate::cluster::checkers::Checkers;
+use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::resources::Resources;
+use crate::cluster::checkers::state_machine_safety::{Describe, StateMachineSafety};
+use crate::kit::rule::Rule;
+
+impl Checkers {
+    /// Checks the commands that `node` has applied.
+    pub fn executed(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
+        if self.clusters.is_elsewhere(node) {
+            return;
+        }
+        for command in executed {
+            let verdict = self.commands.applied(app, node, command);
+            self.judge(Rule::StateMachineSafety, verdict);
+            if let Some(coordination) = &mut self.coordination {
+                coordination.executed(command);
+            }
+        }
+        self.commands.settled(node);
+    }
+
+    /// Checks the rules of the application on the state machine of `node`.
+    pub fn holds<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
+        if self.clusters.is_elsewhere(node) {
+            return;
+        }
+        self.count(Rule::Application);
+        if let Err(what) = app.check(machine) {
+            self.broken(Rule::Application, format!("on node {node}: {what}"));
+        }
+    }
+
+    /// Checks the ended sessions that the state machine of `node` has learned of.
+    pub fn sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
+        if let Some(coordination) = self.coordination.as_mut().filter(|_| !self.clusters.is_elsewhere(node)) {
+            for end in ended.iter() {
+                coordination.session_ended(*end);
+            }
+        }
+    }
+
+    /// Returns the checker that knows all applied commands.
+    pub fn commands(&self) -> &StateMachineSafety {
+        &self.commands
+    }
+
+    /// Checks whether the command that makes state machines fail has stood at an index.
+    pub fn is_poison(&self, index: LogIndex) -> bool {
+        self.poisoned.contains(&index)
+    }
+
+    /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
+    pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
+        let is_checked = self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(4);
+        let Some((cluster, state)) =
+            is_checked.then(|| ClusterState::restore(&snapshot.state).ok()).flatten()
+        else {
+            return;
+        };
+        if self.features.is_current(node) && cluster.snapshot(state) != snapshot.state {
+            self.broken(
+                Rule::Stored,
+                format!("node {node} saves a snapshot of which a restore loses a part"),
+            );
+        }
+        let own = &snapshot.state[..snapshot.state.len() - state.len()];
+        if cluster.metadata().feature_level() < SYSTEM_KEYS && !own.ends_with(&cluster.metadata_snapshot()) {
+            self.broken(
+                Rule::Features,
+                format!("node {node} saves a section after the metadata, which its feature level lacks"),
+            );
+        }
+        if !self.expects_unreadable_state {
+            return;
+        }
+        let version = cluster.rules().map_or(1, |rules| rules.version);
+        let mut machine = app.machine_of(app.releases());
+        // A state on disk restores a snapshot only after a node has asked for it.
+        let _ = machine.stored();
+        if let Err(error) = machine.restore_as(version, state) {
+            self.broken(
+                Rule::Stored,
+                format!("node {node} saves a snapshot that cannot be restored: {error}"),
+            );
+        }
+    }
+
+    /// Records that the state machine of a node begins to return wrong results.
+    pub fn expect_divergence(&mut self) {
+        self.has_reported_divergence = Some(false);
+    }
+
+    /// Checks that some node has reported the wrong results of `node`.
+    pub fn has_diverged(&mut self, node: u64) {
+        self.count(Rule::Divergence);
+        if self.has_reported_divergence == Some(false) {
+            self.broken(
+                Rule::Divergence,
+                format!("node {node} has returned wrong results for seconds, and no node reports it"),
+            );
+        }
+    }
+
+    /// Records the calls that a node has made to a state on disk, and a snapshot that has replaced some.
+    pub(crate) fn changed<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+        let changes = machine.state_machine().take_changes();
+        if !self.clusters.is_elsewhere(node) {
+            self.databases.changed(node, &changes);
+        }
+    }
+
+    /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
+    pub(crate) fn restored<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+        let recorded = machine.state_machine();
+        if recorded.stored().is_some() && machine.pending_task().is_none() && recorded.take_restored() {
+            self.databases.may_lack_state(node);
+            self.commands.started(node, Some(machine.machine_status().applied));
+        }
+    }
+
+    /// Records that the database of a node was replaced, or has failed.
+    pub fn database_changed(&mut self, node: u64) {
+        self.databases.may_lack_state(node);
+    }
+
+    /// Records the rows of a survivor whose log does not lead to them. [`continues_alone`](Self::continues_alone) follows.
+    pub(crate) fn adopts_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
+        let (Some(rows), Some(until)) = (rows, durable.continues_at()) else { return };
+        self.databases.adopt(app, &rows, until);
+        self.commands.adopts_rows(rows.index, until);
+    }
+
+    /// Checks that the journal of a node is no longer than its size and its readers allow.
+    pub(crate) fn measure_journal<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
+        if let Some(stored) = machine.state_machine().stored().filter(|_| !machine.lacks_state())
+            && let Some(excess) = stored.excess_journal_bytes()
+        {
+            let verdict = Resources.journal(node, excess, machine.health().state_bytes_sent);
+            self.judge(Rule::Resources, verdict);
+        }
+    }
+
+    /// Checks what a node has found in its database when it started.
+    pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
+        if self.has_reported_divergence.is_none() && !self.has_forgiven && !self.clusters.is_elsewhere(node) {
+            let verdict = self.databases.check(app, node, found);
+            self.judge(Rule::Database, verdict);
+        }
+    }
+}

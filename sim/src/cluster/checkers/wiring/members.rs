@@ -1,0 +1,153 @@
+//! (Ours) Tells the checkers about the members: their binaries, a second cluster, and a forced recovery.
+
+use core::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::Durable;
+use rivven_cluster::raft::Membership;
+
+use crate::cluster::checkers::Checkers;
+use crate::cluster::checkers::cluster_time::ClusterTime;
+use crate::cluster::checkers::controller::Controller;
+use crate::cluster::checkers::election_safety::ElectionSafety;
+use crate::cluster::checkers::exemptions::Exemption;
+use crate::cluster::checkers::log_matching::LogMatching;
+use crate::cluster::storage::offline::Held;
+use crate::kit::rule::{Rule, broken};
+
+impl Checkers {
+    /// Checks whether the cluster has ever formed.
+    pub fn has_formed(&self) -> bool {
+        self.formation.has_formed()
+    }
+
+    /// Checks whether the disk of any node says that it belongs to the cluster.
+    pub fn is_formed(&self) -> bool {
+        self.formation.is_formed()
+    }
+
+    /// Checks whether the disk of `node` belongs to a cluster.
+    pub fn is_member(&self, node: u64) -> bool {
+        self.promises.is_member(node)
+    }
+
+    /// Returns the membership after the last committed change.
+    pub fn members(&self) -> &Membership {
+        self.committed.members()
+    }
+
+    /// Returns the nodes that were removed from the cluster.
+    pub fn removed(&self) -> impl Iterator<Item = u64> {
+        self.committed.members().removed().iter().map(|node| node.value())
+    }
+
+    /// Checks the ID that a joining node is given.
+    pub fn enrolls(&mut self, node: NodeId) {
+        let is_new = self.enrolled.insert(node) && !self.promises.is_member(node.value());
+        let what = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
+        self.judge(Rule::Survivor, if is_new { Ok(()) } else { what() });
+    }
+
+    /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
+    pub fn wants_removed(&mut self, nodes: &[u64]) {
+        self.to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
+    }
+
+    /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
+    pub fn splits(&mut self, until: Duration) {
+        let is_checked = !self.ignored.contains(&Rule::OneCluster);
+        self.forgive(Exemption::SplitBrain);
+        self.ignored.retain(|rule| *rule != Rule::OneCluster || !is_checked);
+        self.clusters.excuse(until);
+    }
+
+    /// Checks that a founder with a new disk has not bootstrapped again, even if no client has written to it yet.
+    pub(crate) fn founder_was_reachable(&mut self, node: u64) {
+        if self.clusters.is_elsewhere(node) {
+            self.broken(
+                Rule::OneCluster,
+                format!("node {node} has founded a second cluster beside its first"),
+            );
+        }
+    }
+
+    /// Returns whether the cluster has continued with one node.
+    pub fn has_gone_on_alone(&self) -> bool {
+        self.commands.has_gone_on_alone()
+    }
+
+    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
+    /// operator's command read, and `durable` is the state on the disk after it.
+    pub fn continues_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
+        if let Some(snapshot) = &durable.snapshot {
+            self.databases.forget_after(snapshot.at.index);
+        }
+        self.judge_claims();
+        if let Some(model) = &mut self.model {
+            model.continues_alone(durable.continues_at().unwrap_or_default());
+        }
+        self.exempt(Exemption::LostWrites);
+        self.count(Rule::Survivor);
+        self.health.members_changed = self.now;
+        self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
+        self.controller = Controller::default();
+        let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
+        self.commands.continues_alone(shared, self.last);
+        self.metadata.continues_alone(shared);
+        self.records.continues_alone(node, &durable.logs);
+        self.committed.continues_alone(durable);
+        self.promises.continues_alone(node, durable);
+        self.stored.emptied(node);
+        self.sessions.continues_alone();
+        self.tokens.continues_alone();
+        self.copies.continues_alone();
+        self.access.continues_alone(&held.durable);
+        self.survivor.continues_alone(node, &held.holdings);
+        if let Some(coordination) = &mut self.coordination {
+            coordination.continues_alone(
+                &held.durable,
+                self.last,
+                durable.continues_at().unwrap_or_default(),
+            );
+        }
+        self.lost_at = Some(self.now);
+        self.links.has_lost_nodes = true;
+        self.after_loss.continues_above(self.last);
+        self.groups.continues_alone();
+        self.cluster_time = self.cluster_time.as_ref().map(ClusterTime::emptied);
+        self.read_indexes = Default::default();
+        self.readiness = Default::default();
+        self.commit = Default::default();
+        self.latest_leader = Default::default();
+        self.logs = LogMatching::default();
+        self.elections = ElectionSafety::default();
+    }
+
+    /// Records the feature level of the process that starts.
+    pub fn understands(&mut self, node: u64, level: u16) {
+        self.features.started(node, level);
+    }
+
+    /// Records that `node` halts or refuses to start because the cluster uses a feature level that it does not
+    /// support.
+    pub fn outdated(&mut self, node: u64) {
+        let verdict = self.features.outdated(node);
+        self.note(verdict);
+    }
+
+    /// Records that `node` halts or refuses to start because its program does not support the rules in force. Only a program
+    /// that was taken back may do so.
+    pub fn lacks_rules(&mut self, node: u64, went_back: bool, error: &str) {
+        if !went_back {
+            self.broken(
+                Rule::Features,
+                format!("the version was raised over the head of node {node}: {error}"),
+            );
+        }
+    }
+
+    /// Returns the feature level of the cluster.
+    pub fn feature_level(&self) -> u16 {
+        self.copies.feature_level()
+    }
+}

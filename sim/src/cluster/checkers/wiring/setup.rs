@@ -1,0 +1,89 @@
+//! (Ours) Creates the checkers of a run.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::raft::BIRTH;
+
+use crate::cluster::app::Application;
+use crate::cluster::checkers::cluster_time::ClusterTime;
+use crate::cluster::checkers::committed::Committed;
+use crate::cluster::checkers::compaction::Compaction;
+use crate::cluster::checkers::coordination::Coordination;
+use crate::cluster::checkers::disruption::Disruption;
+use crate::cluster::checkers::exemptions::Exemption;
+use crate::cluster::checkers::features::Features;
+use crate::cluster::checkers::machines::Machines;
+use crate::cluster::checkers::promises::Promises;
+use crate::cluster::checkers::service::Service;
+use crate::cluster::checkers::state_machine_safety::StateMachineSafety;
+use crate::cluster::checkers::steps::Steps;
+use crate::cluster::checkers::{Checkers, model};
+use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::shape::{LEASE_DRIFT_MAX, Shape};
+use crate::kit::faults::Fault;
+use crate::kit::rule::Rule;
+
+impl Checkers {
+    /// Creates the checkers for a cluster with this number of founders. They check all rules except `ignored`.
+    pub fn new(founders: u64, ignored: BTreeSet<Rule>) -> Checkers {
+        Checkers { ignored, committed: Committed::new(founders), ..Checkers::default() }
+    }
+
+    /// Creates the checkers for a scenario and an application.
+    pub fn of(scenario: &Scenario, app: &impl Application, mut ignored: BTreeSet<Rule>) -> Checkers {
+        let shape = &scenario.shape;
+        if shape.is_crowded() {
+            // Checking thousands of replicas after each step would take hours.
+            ignored.insert(Rule::Records);
+        }
+        let mut checkers = Checkers::new(shape.founders(), ignored);
+        checkers.promise = promise_of(shape);
+        checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
+        checkers.records.retries_within = shape.retries_within();
+        checkers.model = (!shape.is_crowded()).then(|| model::Model::new(shape.program, BIRTH.index));
+        checkers.service = Service::of(scenario);
+        for exemption in Exemption::of_plan(scenario) {
+            checkers.exempt(exemption);
+        }
+        checkers.disruption = Disruption::new(shape);
+        checkers.features = Features::of(scenario, app);
+        let limits = shape.limits();
+        checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
+        checkers.machines = Machines::new(Duration::from_millis(shape.election_max));
+        checkers.compaction = Compaction::new(limits.retained_bytes);
+        checkers.cluster_time =
+            scenario.has_even_clocks().then(|| ClusterTime::new(Duration::from_millis(shape.election_min)));
+        if app.coordinates() && shape.uses_transactions() {
+            checkers.coordination = Some(Coordination::new(scenario.has_even_clocks()));
+        }
+        for window in &scenario.faults {
+            if let Fault::Forgery { node } = window.fault {
+                checkers.forgers.insert(node);
+            }
+            checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
+        }
+        checkers
+    }
+
+    /// Creates the checkers for the nodes of an [application](crate::application) whose commands and records are unknown.
+    ///
+    /// No clock is wrong. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
+    pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
+        let mut checkers = Checkers {
+            commands: StateMachineSafety::without_tickets(),
+            promise: promise_of(shape),
+            votes: Some(Promises::default()),
+            disruption: Disruption::new(shape),
+            cluster_time: Some(ClusterTime::default()),
+            ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
+        };
+        checkers.records.has_equal_values = true;
+        checkers
+    }
+}
+
+/// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
+fn promise_of(shape: &Shape) -> Duration {
+    Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()))
+}

@@ -1,0 +1,158 @@
+//! (Ours) Passes the state of Raft and SWIM after each step to the checkers.
+
+use rivven_cluster::id::{LogIndex, Term};
+use rivven_cluster::partition::metadata::Delta;
+use rivven_cluster::raft::{Content, Entry, Indexes, Role, SoftState};
+use rivven_cluster::swim::Swim;
+
+use crate::cluster::checkers::{Checkers, read_leases};
+use crate::kit::rule::Rule;
+
+impl Checkers {
+    /// Records the Raft state of `node` after each of its steps.
+    pub fn stepped(&mut self, node: u64, standing: Option<SoftState>, indexes: Option<Indexes>) {
+        let Some((standing, indexes)) = standing.zip(indexes).filter(|_| !self.clusters.is_elsewhere(node))
+        else {
+            return;
+        };
+        self.count(Rule::Invariant);
+        self.health.stepped(node, self.now);
+        self.last = self.last.max(indexes.last);
+        if indexes.commit > self.commit {
+            self.commit = indexes.commit;
+            self.readiness.committed(indexes.commit, self.now);
+        }
+        if standing.role == Role::Leader {
+            self.latest_leader = self.latest_leader.max((standing.term, node));
+            if self.latest_leader.1 != node {
+                self.readiness.misled(node, self.now);
+            }
+            self.health.is_in_touch(node, self.now);
+            self.controller.leads(standing.term, indexes);
+            if let Some(time) = &mut self.cluster_time {
+                time.leads(standing.term, indexes.last, self.now);
+            }
+        }
+    }
+
+    /// Checks the Raft state of `node` after it has returned all its outputs.
+    pub fn settled(
+        &mut self,
+        node: u64,
+        outputs: u64,
+        standing: Option<SoftState>,
+        indexes: Option<Indexes>,
+    ) {
+        if let Some(what) = self.difference.take() {
+            self.broken(Rule::StateMachineSafety, what);
+        }
+        let verdict = self.resources.settled(node, outputs);
+        self.judge(Rule::Resources, verdict);
+        let (Some(standing), Some(indexes)) = (standing, indexes) else { return };
+        if self.clusters.is_elsewhere(node) {
+            return;
+        }
+        let verdict = self.monotone.settled(node, standing.term, indexes);
+        self.judge(Rule::Monotone, verdict);
+        // A leader may commit entries that are not on its own disk yet. They are checked once they are.
+        let settled = indexes.commit.min(indexes.persisted);
+        let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
+        self.note(verdict);
+        self.access.settled(node, indexes.commit, indexes.applied);
+        for at in self.committed.take_news() {
+            self.count(Rule::Committed);
+            if matches!(self.copies.content(at), Some(Content::Change(_))) {
+                self.health.members_changed = self.now;
+            }
+            if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
+                self.service.old_session_refused = Some(self.now);
+            }
+            let verdict = self.access.committed(at.index, self.copies.content(at));
+            self.note(verdict);
+            if let Some(coordination) = &mut self.coordination {
+                let (content, level) = (self.copies.content(at), self.copies.feature_level());
+                coordination.committed(at.index, content, level);
+            }
+            let verdict = self
+                .cluster_time
+                .as_mut()
+                .map(|time| time.committed(at, self.copies.content(at), self.copies.feature_level()));
+            self.note(verdict.unwrap_or(Ok(())));
+            self.note(self.features.committed(
+                self.copies.content(at),
+                (self.copies.feature_level(), self.copies.version()),
+                self.now,
+            ));
+            self.compaction.committed(at.index, self.copies.content(at));
+            let content = self.copies.content(at).cloned();
+            let verdict = self.copies.committed(at);
+            self.note(verdict);
+            if let Some(content) = content {
+                self.advance_model(Entry { at, content });
+            }
+            if let Some((ordered, state)) = self.copies.take_ordered() {
+                self.records.ordered(&ordered.deltas);
+                let verdict = self.controller.ordered(&ordered, state);
+                self.judge(Rule::Efficiency, verdict);
+                self.placed(&ordered.deltas);
+            }
+            let verdict = self.procedures.judge_members(self.committed.members(), self.now);
+            self.note(verdict);
+        }
+    }
+
+    /// Records committed changes of the metadata.
+    fn placed(&mut self, deltas: &[Delta]) {
+        if !deltas.is_empty() {
+            self.health.placed = self.now;
+            self.service.placed(self.copies.metadata(), self.now);
+        }
+        self.count_all(
+            Rule::CompleteCopies,
+            deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))).into(),
+        );
+    }
+
+    /// Checks the work of one step of `node`.
+    pub fn works(&mut self, node: u64, effort: u64) {
+        let verdict = self.resources.works(node, effort);
+        self.note(verdict);
+    }
+
+    /// Checks the fencing token of a leader.
+    pub fn shows_token(&mut self, node: u64, token: Term) {
+        if !self.clusters.is_elsewhere(node) {
+            let verdict = self.tokens.shows(node, token);
+            self.judge(Rule::FencingTokens, verdict.and(self.promises.leads(node, token)));
+        }
+    }
+
+    /// Checks that `node` was not elected while another node still has a lease for reads. `leases` has the nodes with one,
+    /// and the terms of these leases.
+    pub fn elected(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
+        if !self.clusters.is_elsewhere(node) {
+            let of_this_cluster =
+                leases.iter().copied().filter(|(holder, _)| !self.clusters.is_elsewhere(*holder));
+            let verdict = read_leases::judge(node, term, &of_this_cluster.collect::<Vec<_>>());
+            self.note(verdict);
+        }
+    }
+
+    /// Checks the gossip state of `node`, if it gossips.
+    pub fn gossips(&mut self, node: u64, swim: Option<&Swim>) {
+        if let Some(swim) = swim {
+            let verdict = self.gossip.settled(node, swim);
+            self.judge(Rule::Gossip, verdict);
+        }
+    }
+
+    /// Returns the highest commit index of any node so far.
+    pub fn commit_index(&self) -> LogIndex {
+        self.commit
+    }
+
+    /// Returns the last index of the longest log so far.
+    pub fn last_index(&self) -> LogIndex {
+        self.last
+    }
+}

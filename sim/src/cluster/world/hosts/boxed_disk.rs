@@ -1,0 +1,58 @@
+//! A disk of any type, so that all worlds share one copy of the production driver.
+
+use core::pin::Pin;
+
+use rivven_cluster::driver::{Completion, Disk, PendingInput, PendingUpkeep};
+use rivven_cluster::id::ReadId;
+use rivven_cluster::node::{BackgroundJob, WriteBatch};
+use rivven_cluster::partition::log::Read;
+use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::quic::Parts;
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::state_machine::Frozen;
+
+pub(crate) struct BoxedDisk(Box<dyn AnyDisk>);
+
+pub(crate) fn with_boxed_disk<C>(parts: Parts<impl Disk + Send + 'static, C>) -> Parts<BoxedDisk, C> {
+    let Parts { seams, gossip, storage, durable, clock } = parts;
+    Parts { seams, gossip, storage: BoxedDisk(Box::new(storage)), durable, clock }
+}
+
+type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+macro_rules! forward {
+    (
+        $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
+        $(async fn $waiting:ident() -> $output:ty;)*
+    ) => {
+        trait AnyDisk: Send {
+            $(fn $method(&mut self $(, $name: $type)*) $(-> $result)?;)*
+            $(fn $waiting(&mut self) -> Pending<'_, $output>;)*
+        }
+
+        impl<D: Disk + Send> AnyDisk for D {
+            $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { Disk::$method(self $(, $name)*) })*
+            $(fn $waiting(&mut self) -> Pending<'_, $output> { Box::pin(Disk::$waiting(self)) })*
+        }
+
+        #[deny(clippy::missing_trait_methods)]
+        impl Disk for BoxedDisk {
+            $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { self.0.$method($($name),*) })*
+            $(fn $waiting(&mut self) -> impl Future<Output = $output> + Send { self.0.$waiting() })*
+        }
+    };
+}
+
+forward! {
+    fn submit(batch: WriteBatch);
+    fn submit_while_idle(batch: WriteBatch);
+    fn read(id: ReadId, read: Read);
+    fn save(snapshot: Snapshot);
+    fn build(job: Frozen);
+    fn run(job: BackgroundJob) -> PendingInput;
+    fn upkeep(task: Upkeep) -> PendingUpkeep;
+    fn regains_room() -> bool;
+    fn verify_at_next_start();
+    async fn completed() -> Completion;
+    async fn close() -> ();
+}
