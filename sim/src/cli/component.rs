@@ -78,10 +78,7 @@ impl Seeds {
 fn report(world: &dyn Component, broken: &[(u64, String)]) -> bool {
     for (seed, text) in broken {
         println!("seed {seed}: {text}");
-        println!(
-            "  replay: cargo run --release --bin rivven-sim -- {} --narrate --seed {seed}",
-            world.command()
-        );
+        println!("  replay: {} {} --narrate --seed {seed}", super::cargo_run(), world.command());
     }
     println!("{}", if broken.is_empty() { "no violation" } else { "VIOLATED" });
     broken.is_empty()

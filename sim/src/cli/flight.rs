@@ -47,7 +47,7 @@ pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Resul
         println!("{line}");
     }
     println!("trace: {} records\ntrace-hash: {:016x}", trace.records(), trace.hash());
-    let mut command = format!("cargo run --release --bin rivven-sim -- replay --flight {}", path.display());
+    let mut command = format!("{} replay --flight {}", super::cargo_run(), path.display());
     if let Some(input) = arguments.branch {
         command = format!("{command} --branch {input} --then {}", arguments.then);
     }

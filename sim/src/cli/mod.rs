@@ -78,7 +78,19 @@ pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
 /// Returns the command that runs a seed again.
 pub fn replay(scenario: &Scenario) -> String {
     let (seed, world) = (scenario.seed, scenario.world);
-    format!("cargo run --release --bin rivven-sim -- run --seed {seed} --world {world}")
+    format!("{} run --seed {seed} --world {world}", cargo_run())
+}
+
+/// Returns the start of a command that runs this program. It keeps the profile, because another one takes minutes to build.
+fn cargo_run() -> &'static str {
+    let program = std::env::current_exe().unwrap_or_default();
+    match program.parent().and_then(|directory| directory.file_name()?.to_str()) {
+        Some("debug") => "cargo run --bin rivven-sim --",
+        Some("full") => "cargo run --profile full --bin rivven-sim --",
+        Some("quick") => "cargo run --profile quick -p rivven-sim --",
+        Some("dist") => "cargo run --profile dist -p rivven-sim --",
+        _ => "cargo run --release --bin rivven-sim --",
+    }
 }
 
 /// Returns the seeds that start at `from`.

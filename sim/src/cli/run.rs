@@ -95,7 +95,7 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let flags = super::flags(&[], &arguments.outputs.ignore);
-    let replay = format!("cargo run --release --bin rivven-sim -- replay {}{flags}", file.display());
+    let replay = format!("{} replay {}{flags}", super::cargo_run(), file.display());
     play(&super::load(file)?, arguments.outputs, &replay)
 }
 

@@ -75,7 +75,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     if let Some(path) = &arguments.save {
         super::save(path, &shrunk.scenario.to_text())?;
         let flags = super::flags(&[], &arguments.ignore);
-        println!("replay: cargo run --release --bin rivven-sim -- replay {}{flags}", path.display());
+        println!("replay: {} replay {}{flags}", super::cargo_run(), path.display());
     }
     Ok(false)
 }

@@ -293,6 +293,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// Inserts an entry, and returns its position.
+    #[inline(never)]
     fn insert_at(&mut self, mut at: Position, key: K, value: V) -> Position {
         if let Some(middle) = split_point(self.chunk(at.chunk).len(), at.index, self.length) {
             let chunk = self.chunk_mut(at.chunk);
@@ -309,6 +310,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// Removes an entry. Afterwards, `at` is the position that follows it.
+    #[inline(never)]
     fn remove_at(&mut self, at: &mut Position) -> (K, V) {
         let entry = self.chunk_mut(at.chunk).remove(at.index);
         self.length -= 1;
@@ -324,6 +326,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// Merges a chunk with the next one if it is empty, or if both are short. Then returns the length that it had.
+    #[inline(never)]
     fn merge_with_next(&mut self, chunk: usize) -> Option<usize> {
         let length = self.chunk(chunk).len();
         if length > 0 && length + self.chunk(chunk + 1).len() > chunk_max(self.length) / 2 {
@@ -336,6 +339,7 @@ impl<K, V> SortedMap<K, V> {
         Some(length)
     }
 
+    #[inline(never)]
     fn retain_dyn(&mut self, condition: &mut dyn FnMut(&K, &mut V) -> bool) {
         let mut chunk = 0;
         while chunk <= self.earlier.len() {
