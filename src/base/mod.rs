@@ -6,6 +6,7 @@ pub(crate) mod fair;
 pub(crate) mod flow;
 pub mod id;
 pub mod knobs;
+pub(crate) mod library_box;
 pub mod machine;
 pub mod payload;
 pub mod primitives;

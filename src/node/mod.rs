@@ -379,7 +379,7 @@ impl Core<'_> {
             self.state.diagnosis.review(&mut self.cx, ready, others.into_iter().flatten());
         }
         self.consider_snapshot();
-        self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_ref());
+        self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
@@ -410,7 +410,7 @@ impl Core<'_> {
     }
 
     fn take_upkeep(&mut self) -> Option<Upkeep> {
-        self.state.repair.take_task(self.state.replica_host.replicas.as_ref())
+        self.state.repair.take_task(self.state.replica_host.replicas.as_deref())
     }
 
     fn next_deadline(&self) -> Option<Instant> {

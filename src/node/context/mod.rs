@@ -24,6 +24,7 @@ use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
 use crate::application::access::ACCESS_CONTROL;
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
+use crate::base::library_box::LibraryBox;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
@@ -45,7 +46,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Raft, once the node is a member.
     pub(super) raft: Option<R>,
     /// SWIM, once the node gossips.
-    pub(super) swim: Option<Box<Swim>>,
+    pub(super) swim: Option<LibraryBox<Swim>>,
     /// Replicated state of the cluster itself, beside the state machine.
     pub(super) cluster_state: ClusterState,
     pub(super) access: LoggedPolicy,

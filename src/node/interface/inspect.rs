@@ -187,7 +187,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the node's partition replicas, or `None` if partitioning is disabled.
     #[must_use]
     pub fn replicas(&self) -> Option<&Replicas> {
-        self.core.state.replica_host.replicas.as_ref()
+        self.core.state.replica_host.replicas.as_deref()
     }
 
     /// Returns the number of bytes received so far of an incoming snapshot.

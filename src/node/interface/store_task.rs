@@ -45,42 +45,18 @@ impl StoreTask {
     /// node halts and later tasks leave the store alone.
     #[must_use]
     pub fn run<S: Storage + ?Sized>(self, storage: &mut S) -> NodeInput {
-        let StoreTask { operation, failure } = self;
-        let result = match operation {
-            StoreOperation::Write(batch) => match change(&failure, || storage.write(&batch)) {
-                Ok(()) => StoreResult::Written(batch.id),
-                Err(error) => StoreResult::WriteFailed { id: batch.id, reason: error.to_string() },
-            },
-            StoreOperation::Read { id, read } => match call(&failure, || storage.read(&read)) {
-                Ok(Ok(batches)) => StoreResult::Read { reader: id.into(), batches },
-                Ok(Err(error)) => StoreResult::ReadFailed { reader: id.into(), reason: error.to_string() },
-                Err(error) => failed(&error),
-            },
-            // The node decides whether this error is final, because the disk may have been full at startup.
-            StoreOperation::Save(snapshot) => match call(&failure, || storage.save(&snapshot)) {
-                Ok(Ok(())) => StoreResult::SnapshotSaved,
-                Ok(Err(error)) => StoreResult::SnapshotFailed { reason: error.to_string() },
-                Err(error) => failed(&error),
-            },
-            StoreOperation::Upkeep(task) => match change(&failure, || storage.upkeep(&task)) {
-                Ok(result) => StoreResult::Upkeep(result),
-                Err(error) => failed(&error),
-            },
-            StoreOperation::CheckRoom => match call(&failure, || storage.regains_room()) {
-                Ok(true) => StoreResult::RoomIsBack,
-                Ok(false) => return NodeInput(Content::NoResult),
-                Err(error) => failed(&error),
-            },
-            StoreOperation::Tidy => match change(&failure, || storage.tidy()) {
-                Ok(has_more) => return NodeInput(Content::Tidied { has_more }),
-                Err(error) => failed(&error),
-            },
-            StoreOperation::Finish => match change(&failure, || storage.finish()) {
-                Ok(()) => return NodeInput(Content::NoResult),
-                Err(error) => failed(&error),
-            },
-        };
-        NodeInput::local(LocalInput::Store(result))
+        self.run_guarded(&mut |operation| perform(operation, storage))
+    }
+
+    fn run_guarded(self, perform: Perform<'_>) -> NodeInput {
+        guard(&self.failure, &self.operation, perform).unwrap_or_else(|error| {
+            let reason = error.to_string();
+            NodeInput::local(LocalInput::Store(if let StoreOperation::Write(batch) = &self.operation {
+                StoreResult::WriteFailed { id: batch.id, reason }
+            } else {
+                StoreResult::Failed { reason }
+            }))
+        })
     }
 
     /// Opens the task. The driver reports its result with [`NodeInput::of_released`].
@@ -91,23 +67,50 @@ impl StoreTask {
     }
 }
 
-/// Calls the store, unless it has failed before. A panic is final.
-fn call<T>(failure: &Failure, method: impl FnOnce() -> T) -> Result<T, StorageError> {
+type Perform<'a> = &'a mut dyn FnMut(&StoreOperation) -> Result<NodeInput, StorageError>;
+
+/// Performs an operation, unless the store has failed before. An error or a panic is final.
+fn guard(
+    failure: &Failure,
+    operation: &StoreOperation,
+    perform: Perform<'_>,
+) -> Result<NodeInput, StorageError> {
     if let Some(error) = failure.get() {
         return Err(error.clone());
     }
-    catch_panic(method).map_err(|panic| {
-        let error =
-            StorageError::Failed { place: "the store".to_owned(), reason: format!("it panicked: {panic}") };
-        failure.get_or_init(|| error).clone()
-    })
+    let result = catch_panic(|| perform(operation)).unwrap_or_else(|panic| {
+        Err(StorageError::Failed { place: "the store".to_owned(), reason: format!("it panicked: {panic}") })
+    });
+    result.map_err(|error| failure.get_or_init(|| error).clone())
 }
 
-/// Calls a method whose error is final, too.
-fn change<T>(failure: &Failure, method: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
-    call(failure, method)?.map_err(|error| failure.get_or_init(|| error).clone())
-}
-
-fn failed(error: &StorageError) -> StoreResult {
-    StoreResult::Failed { reason: error.to_string() }
+/// Calls the store. An error that is not final becomes the input.
+fn perform<S: Storage + ?Sized>(
+    operation: &StoreOperation,
+    storage: &mut S,
+) -> Result<NodeInput, StorageError> {
+    let result = match operation {
+        StoreOperation::Write(batch) => {
+            storage.write(batch)?;
+            StoreResult::Written(batch.id)
+        }
+        StoreOperation::Read { id, read } => match storage.read(read) {
+            Ok(batches) => StoreResult::Read { reader: (*id).into(), batches },
+            Err(error) => StoreResult::ReadFailed { reader: (*id).into(), reason: error.to_string() },
+        },
+        // The node decides whether this error is final, because the disk may have been full at startup.
+        StoreOperation::Save(snapshot) => match storage.save(snapshot) {
+            Ok(()) => StoreResult::SnapshotSaved,
+            Err(error) => StoreResult::SnapshotFailed { reason: error.to_string() },
+        },
+        StoreOperation::Upkeep(task) => StoreResult::Upkeep(storage.upkeep(task)?),
+        StoreOperation::CheckRoom if storage.regains_room() => StoreResult::RoomIsBack,
+        StoreOperation::CheckRoom => return Ok(NodeInput(Content::NoResult)),
+        StoreOperation::Tidy => return Ok(NodeInput(Content::Tidied { has_more: storage.tidy()? })),
+        StoreOperation::Finish => {
+            storage.finish()?;
+            return Ok(NodeInput(Content::NoResult));
+        }
+    };
+    Ok(NodeInput::local(LocalInput::Store(result)))
 }

@@ -16,6 +16,7 @@ use super::controller::Control;
 use crate::application::access::{Access, Sender};
 use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
+use crate::base::library_box::LibraryBox;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::lineage::{LINEAGE, draw_id};
@@ -46,7 +47,7 @@ const SETTLED_PER_TURN: usize = 2000;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct ReplicaHost {
     /// Replicas; `None` if the node does not take part in partitioning.
-    pub(in crate::node) replicas: Option<Replicas>,
+    pub(in crate::node) replicas: Option<LibraryBox<Replicas>>,
     /// Partitions whose record, or the record of a node that holds them, has changed.
     changed: BTreeSet<PartitionId>,
     /// Number of changed partitions that were passed on in this turn.
@@ -83,7 +84,8 @@ impl ReplicaHost {
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>) -> ReplicaHost {
         let missing_room = logs.room().missing;
         let start = |partitioning: &Partitioning| {
-            let mut replicas = Replicas::start(config.id, partitioning.replicas, logs.stored());
+            let mut replicas =
+                LibraryBox::new(Replicas::start(config.id, partitioning.replicas, logs.stored()));
             replicas.note_disk(missing_room.is_some());
             replicas
         };

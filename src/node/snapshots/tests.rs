@@ -1,7 +1,6 @@
 //! What a snapshot leaves in memory.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -16,6 +15,7 @@ use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine as _;
 use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{ClusterTime, ControlEntry, Proposal};

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use self::own_address::OwnAddress;
 use crate::base::id::NodeId;
+use crate::base::library_box::LibraryBox;
 use crate::base::machine::Machine;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::description::Description;
@@ -80,7 +81,7 @@ impl GossipState {
         let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
         self.due = swim.deadline();
-        cx.swim = Some(Box::new(swim));
+        cx.swim = Some(LibraryBox::new(swim));
         self.introduces_at = Some(cx.now);
     }
 
