@@ -177,8 +177,10 @@ impl Loss {
         mut former: SortedMap<NodeId, PeerName>,
         last_assigned: Option<NodeId>,
     ) -> Loss {
-        let earlier = earlier.into_iter().flat_map(|loss| loss.former);
-        former.extend(earlier.rev().take(MEMBERS_MAX));
+        if let Some(earlier) = earlier {
+            let excess = earlier.former.len().saturating_sub(MEMBERS_MAX);
+            former.extend(earlier.former.into_iter().skip(excess));
+        }
         former.remove(&survivor);
         Loss { survivor, at, former, last_assigned }
     }

@@ -28,9 +28,10 @@ const INPUTS_PER_DRAIN: usize = 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct EventLoop<N: ?Sized, C, T, D> {
-    node: Box<N>,
     transport: T,
     disk: D,
+    /// It is dropped after the disk, because its observer may own the data directory.
+    node: Box<N>,
     inbox: mpsc::Receiver<Inbound>,
     /// Queue that is read before the inbox. It is closed if inputs have none of their own.
     pub(crate) inputs: mpsc::Receiver<Inbound>,

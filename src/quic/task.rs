@@ -2,9 +2,12 @@
 //!
 //! A box costs one allocation, so a task that is spawned for each request keeps its type.
 
+use core::pin::Pin;
+
 use tokio::task::JoinHandle;
 
-use super::BoxFuture;
+/// A boxed future, as returned by trait objects.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 pub(crate) fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<T> {
     Box::pin(task)

@@ -117,6 +117,15 @@ fn rerandomizing_after_the_last_decision_changes_nothing() {
 }
 
 #[test]
+fn erased_application_has_the_trace_and_the_violation_of_the_typed_one() {
+    let scenario = failing();
+    let app = || Miscounting { nodes: scenario.shape.nodes, made: Rc::default() };
+    let typed = World::new(scenario.clone(), app(), Options::default()).run();
+    let erased = pure::run(scenario.clone(), app(), Options::default());
+    assert_eq!((erased.hash, erased.violation), (typed.hash, typed.violation));
+}
+
+#[test]
 fn blame_names_faults_without_which_the_run_passes() {
     let scenario = shrink(&failing(), 500, &miscount).expect("it fails").scenario;
     let same_rule = |violation: &Option<Violation>| {

@@ -5,6 +5,7 @@
 use core::borrow::Borrow;
 use core::mem;
 use core::ops::RangeBounds;
+use std::vec;
 
 use super::{Chunk, Position, SortedMap};
 
@@ -231,13 +232,39 @@ impl<'a, K, V> IntoIterator for &'a mut SortedMap<K, V> {
 
 impl<K, V> IntoIterator for SortedMap<K, V> {
     type Item = (K, V);
-    type IntoIter = std::vec::IntoIter<(K, V)>;
+    type IntoIter = IntoIter<K, V>;
 
-    fn into_iter(mut self) -> Self::IntoIter {
-        let mut entries = mem::take(self.chunk_mut(0));
-        for chunk in 1..=self.earlier.len() {
-            entries.append(self.chunk_mut(chunk));
+    fn into_iter(self) -> IntoIter<K, V> {
+        IntoIter {
+            front: vec::IntoIter::default(),
+            middle: self.earlier.into_iter(),
+            back: self.last,
+            remaining: self.length,
         }
-        entries.into_iter()
+    }
+}
+
+/// The iterator that consumes a [`SortedMap`]. It frees each chunk that it has passed.
+#[must_use]
+pub struct IntoIter<K, V> {
+    front: vec::IntoIter<(K, V)>,
+    middle: vec::IntoIter<Chunk<K, V>>,
+    back: Chunk<K, V>,
+    remaining: usize,
+}
+
+impl<K, V> Iterator for IntoIter<K, V> {
+    type Item = (K, V);
+
+    fn next(&mut self) -> Option<(K, V)> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        if self.front.len() == 0 {
+            self.front = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back)).into_iter();
+        }
+        self.front.next()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.remaining, Some(self.remaining))
     }
 }

@@ -17,7 +17,7 @@ use core::mem;
 use core::ops::{Bound, RangeBounds};
 
 pub use self::entry::Entry;
-pub use self::iter::{Iter, IterMut, Keys, Range, Values};
+pub use self::iter::{IntoIter, Iter, IterMut, Keys, Range, Values};
 
 /// Number of entries up to which no chunk is split.
 const SMALL_CHUNK: usize = 32;

@@ -12,8 +12,6 @@
 //! fails for any reason but that the name does not exist, they use the addresses of the last answer. These may be out
 //! of date. A peer shows its identity in its certificate, and nodes and clients dial again if it is not the expected one.
 
-use core::future::Future;
-use core::pin::Pin;
 use core::time::Duration;
 use std::io;
 use std::net::SocketAddr;
@@ -25,10 +23,7 @@ use crate::base::id::PeerName;
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::quic::signal::Signal;
-use crate::quic::task::spawn;
-
-/// A boxed future, as returned by trait objects.
-pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+use crate::quic::task::{BoxFuture, spawn};
 
 /// A DNS resolver, which an endpoint calls each time it dials a peer.
 ///
@@ -153,7 +148,6 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
-    use crate::quic::BoxFuture;
 
     /// A system whose first name server is down for some time: each answer takes five seconds.
     struct OneIsDown {

@@ -6,7 +6,7 @@
 //! A recovery or a restore splits the log into two branches. Each observation is judged on the branch that has its index.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::history::Change;
@@ -308,7 +308,7 @@ impl Coordination {
     }
 
     /// Returns the number of observations that each rule judges, or `None` if an entry is missing.
-    pub fn judged(&self) -> Option<SortedMap<Rule, u64>> {
+    pub fn judged(&self) -> Option<BTreeMap<Rule, u64>> {
         let mut counts = self.lost.as_ref().and_then(|(lost, _)| lost.judged()).unwrap_or_default();
         for (rule, count) in &self.observations {
             *counts.entry(*rule).or_default() += count;

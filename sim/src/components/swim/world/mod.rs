@@ -13,7 +13,7 @@ mod timers;
 use core::cell::Cell;
 use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::machine::Machine;
@@ -102,7 +102,7 @@ pub struct World {
     /// Paths that lose everything, each from one member to another.
     cut: BTreeSet<(usize, usize)>,
     /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
-    pub ingress_loss_ppm: SortedMap<usize, u64>,
+    pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
     pub forges_ppm: u64,
     has_forged: bool,
@@ -112,7 +112,7 @@ pub struct World {
     /// million events.
     pub keeps: fn(&Event) -> bool,
     /// Time of the first ping to a crashed member (first index) from each other member (second index).
-    pub pings_to_crashed: SortedMap<(usize, usize), Instant>,
+    pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
     before: SortedMap<(usize, NodeId), (u64, State)>,
@@ -178,12 +178,12 @@ impl World {
             seed,
             sides: Vec::new(),
             cut: BTreeSet::new(),
-            ingress_loss_ppm: SortedMap::new(),
+            ingress_loss_ppm: BTreeMap::new(),
             forges_ppm: 0,
             has_forged: false,
             told: Vec::new(),
             keeps: |_| false,
-            pings_to_crashed: SortedMap::new(),
+            pings_to_crashed: BTreeMap::new(),
             is_checked: false,
             before: SortedMap::new(),
             events: 0,
