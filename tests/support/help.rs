@@ -183,6 +183,7 @@ fn add_invocations(words: &[&str], default: &str, found: &mut Vec<Invocation>) {
     found.push(Invocation { program, arguments: arguments.iter().map(|word| (*word).to_owned()).collect() });
     if own.starts_with(&["cargo", "run"]) {
         let named = own.windows(2).find(|pair| ["--bin", "--example"].contains(&pair[0]));
+        let named = named.or_else(|| own.windows(2).find(|pair| pair[0] == "-p"));
         let program = match named.map(|pair| pair[1]) {
             Some("lease" | "two_phase_commit") => KIT,
             Some(program) => program,
