@@ -89,7 +89,7 @@ impl<'a, K, V> Iterator for Range<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let [] = self.front {
+        if self.front.is_empty() {
             if let [chunk, rest @ ..] = self.middle {
                 self.front = chunk.as_slice();
                 self.middle = rest;
@@ -110,7 +110,7 @@ impl<'a, K, V> Iterator for Range<'a, K, V> {
 
 impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        if let [] = self.back {
+        if self.back.is_empty() {
             if let [rest @ .., chunk] = self.middle {
                 self.back = chunk.as_slice();
                 self.middle = rest;
@@ -198,7 +198,7 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
     type Item = (&'a K, &'a mut V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let [] = self.front {
+        if self.front.is_empty() {
             if let [chunk, rest @ ..] = mem::take(&mut self.middle) {
                 self.front = chunk.as_mut_slice();
                 self.middle = rest;

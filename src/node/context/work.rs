@@ -12,9 +12,9 @@ use crate::partition::metadata::Shared;
 #[derive(Clone, Debug)]
 pub(in crate::node) enum Work {
     /// Search for a reassignment plan.
-    Plan(JobId, Search),
+    Plan(JobId, Box<Search>),
     /// Encode the metadata for clients.
-    Metadata(JobId, Shared),
+    Metadata(JobId, Box<Shared>),
     /// Call the state machine, which this work has borrowed.
     StateMachine(Arc<Once>),
     /// Work on a frozen copy of the state, or on its database.
@@ -50,7 +50,7 @@ impl Work {
         match self {
             Work::Plan(job, search) => JobResult::PlanFound { job, changes: search.run() },
             Work::Metadata(job, metadata) => {
-                JobResult::MetadataEncoded { job, metadata: Some(write_metadata(metadata)) }
+                JobResult::MetadataEncoded { job, metadata: Some(write_metadata(*metadata)) }
             }
             Work::StateMachine(once) | Work::OnCopy(once) => {
                 let run = lock(&once.run).take();

@@ -17,6 +17,10 @@ use crate::raft::Entry;
 const CALLS_MAX: usize = 2048;
 
 /// Calls of the state machine, with their arguments.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one task at a time, and the largest is the most frequent"
+)]
 pub(in crate::node) enum ExecutorTask {
     /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
     Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },

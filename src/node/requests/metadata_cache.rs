@@ -75,7 +75,7 @@ impl MetadataCache {
         }
         let (id, readers) = (JobId::at(cx.now), core::mem::take(&mut self.readers));
         self.writing = Some(EncodeJob { id, changed: watchers.last_news(), applied: cx.applied, readers });
-        Some(Work::Metadata(id, cx.metadata().share()))
+        Some(Work::Metadata(id, Box::new(cx.metadata().share())))
     }
 
     /// Handles the result of the background job. If the job has failed, the node encodes the metadata itself.

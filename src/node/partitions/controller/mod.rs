@@ -120,7 +120,7 @@ impl Control {
         let controller = self.controller.as_mut()?;
         controller.search_elsewhere();
         let search = controller.take_search(cx.metadata())?;
-        Some(Work::Plan(self.search?, search))
+        Some(Work::Plan(self.search?, Box::new(search)))
     }
 
     /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
