@@ -95,11 +95,13 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 /// 3. Call [`inbox`], and give the [`Handle`] to your [`Transport`].
 /// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
 /// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
-pub struct Driver<S, C, T, D, O>(EventLoop<Observed<S, O>, C, T, D>);
+pub struct Driver<S, C, T, D, O> {
+    event_loop: EventLoop<Observed<S, O>, C, T, D>,
+}
 
 impl<S, C, T, D, O> Drop for Driver<S, C, T, D, O> {
     fn drop(&mut self) {
-        self.0.finish();
+        self.event_loop.finish();
     }
 }
 
@@ -120,13 +122,14 @@ where
         observer: O,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Driver<S, C, T, D, O> {
-        Driver(EventLoop::new(Box::new(Observed::new(node, observer)), clock, transport, disk, inbox))
+        let node = Box::new(Observed::new(node, observer));
+        Driver { event_loop: EventLoop::new(node, clock, transport, disk, inbox) }
     }
 
     /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
     #[must_use]
     pub fn with_inputs(mut self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
-        self.0.inputs = inputs;
+        self.event_loop.inputs = inputs;
         self
     }
 
@@ -149,6 +152,6 @@ where
     ///
     /// The same as for [`run`](Driver::run).
     pub async fn run_until(mut self, stop: impl Future<Output = ()> + Send) -> Result<(), DriverError> {
-        self.0.run_until(stop).await
+        self.event_loop.run_until(stop).await
     }
 }

@@ -86,7 +86,7 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Starts a node from the state that its store has [recovered](crate::node::Storage::recover), at time `now`.
     ///
-    /// The arguments are those of [`Node::start`]. The state machine runs in [jobs](NodeJob), unless it
+    /// The arguments are those of [`Node::start`]. The state machine runs in [jobs](crate::node::NodeJob), unless it
     /// [runs inline](StateMachine::runs_inline).
     ///
     /// # Errors

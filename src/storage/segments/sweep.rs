@@ -23,7 +23,7 @@ use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::storage::StorageError;
 
-/// The result of reading a whole segment log: see [`SegmentStorage::survey`].
+/// The result of reading a whole segment log: see [`SegmentStorage::survey`](super::SegmentStorage::survey).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Survey {
