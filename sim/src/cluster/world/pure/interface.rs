@@ -13,7 +13,10 @@ use rivven_cluster::state_machine::{Frozen, StateMachine};
 use rivven_cluster::time::Instant;
 
 /// Something that the world does for a node.
-#[expect(clippy::large_enum_variant, reason = "the world handles each value at once, so a box would only add an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the world handles each value at once, so a box would only add an allocation"
+)]
 pub(super) enum Duty {
     Output(Output),
     Job(BackgroundJob),
