@@ -149,7 +149,9 @@ impl Duties {
         if node.halted().is_some() {
             return None;
         }
-        if let Some(lineage) = node.cx.cluster_state.lineage().filter(|_| !self.is_lineage_reported) {
+        if !self.is_lineage_reported
+            && let Some(lineage) = node.cx.cluster_state.lineage()
+        {
             self.is_lineage_reported = true;
             return Some(NodeOutput::Lineage(lineage));
         }

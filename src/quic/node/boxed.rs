@@ -28,7 +28,7 @@ impl BoxedMachine {
     }
 }
 
-/// A state machine behind any pointer, for the simulator. It need be neither `Send` nor `'static`.
+/// A state machine behind any pointer, for the simulator. It does not have to be `Send` or `'static`.
 pub struct IndirectMachine<P>(pub P);
 
 macro_rules! forward {
