@@ -42,7 +42,7 @@ pub mod application;
 pub mod cluster;
 // The compiler generates no code for the unused parts of a private module.
 #[cfg(all(feature = "storage", not(feature = "cluster")))]
-#[allow(dead_code, unused_imports, reason = "the feature `cluster` uses the rest")]
+#[expect(dead_code, unused_imports, reason = "the feature `cluster` uses the rest")]
 mod cluster;
 #[cfg(feature = "cluster")]
 pub mod components;

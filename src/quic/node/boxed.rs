@@ -29,7 +29,19 @@ impl BoxedMachine {
 }
 
 /// A state machine behind any pointer, for the simulator. It does not have to be `Send` or `'static`.
-pub struct IndirectMachine<P>(pub P);
+pub struct IndirectMachine<P>(P);
+
+impl<P> IndirectMachine<P> {
+    /// Wraps a pointer to a state machine.
+    pub fn new(pointer: P) -> IndirectMachine<P> {
+        IndirectMachine(pointer)
+    }
+
+    /// Returns the pointer.
+    pub fn get_ref(&self) -> &P {
+        &self.0
+    }
+}
 
 macro_rules! forward {
     ($($method:ident($self:ident: $receiver:ty $(, $name:ident: $type:ty)*) $(-> $result:ty)?;)*) => {$(

@@ -76,8 +76,8 @@ impl<'a> Application for Erased<'a> {
         self.0.impostor()
     }
 
-    fn check(&self, IndirectMachine(machine): &Machine<'a>) -> Result<(), String> {
-        machine.0.check()
+    fn check(&self, machine: &Machine<'a>) -> Result<(), String> {
+        machine.get_ref().0.check()
     }
 
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
@@ -131,7 +131,7 @@ struct WithApp<A, T> {
 type Machine<'a> = IndirectMachine<CheckedMachine<'a>>;
 
 fn erase<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> Machine<'a> {
-    IndirectMachine(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
+    IndirectMachine::new(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
 }
 
 /// Points to a state machine, and can check its invariants.
