@@ -18,6 +18,7 @@ mod node_allocations;
 mod placement;
 mod quic;
 mod raft;
+mod shared_map;
 mod state_on_disk;
 mod storage;
 mod swim_allocations;
