@@ -85,7 +85,7 @@ impl Borrow<[u8]> for Key {
 }
 
 impl Ord for Key {
-    #[inline]
+    #[inline(always)]
     fn cmp(&self, other: &Key) -> Ordering {
         match (self, other) {
             (Key::Short(bytes), Key::Short(others)) => in_words(bytes).cmp(&in_words(others)),

@@ -123,7 +123,12 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Ord,
     {
-        match self.search(&key) {
+        // Most keys are ids that ascend.
+        let found = match self.last.as_slice() {
+            [.., (last, _)] if last.cmp(&key).is_lt() => Err(self.end()),
+            _ => self.search(&key),
+        };
+        match found {
             Ok(at) => Some(mem::replace(&mut self.at_mut(at).1, value)),
             Err(at) => {
                 self.insert_at(at, key, value);

@@ -84,6 +84,10 @@ impl QuotaUsage {
     /// Checks whether this holder may reserve `amount` more, in a quota of this size.
     fn has_room(&self, size: usize, holder: QuotaKey, amount: usize) -> bool {
         let Some(left) = (size - self.all).checked_sub(amount) else { return false };
+        // Up to half of the quota, no share can be too large.
+        if self.all + amount <= left {
+            return true;
+        }
         let held = self.by.get(&holder).copied().unwrap_or_default();
         held == 0 || held.saturating_add(amount) <= left
     }

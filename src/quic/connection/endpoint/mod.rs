@@ -265,6 +265,8 @@ impl Endpoint {
 pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
+    /// Result of [`Credentials::expires`], which parses every certificate.
+    expires: Option<u64>,
     tls_settings: TlsSettings,
 }
 
@@ -277,8 +279,13 @@ impl ReloadableEndpoint {
         self.endpoint.sender().principal
     }
 
+    /// Shows in the metrics how long a node can use its certificate.
     pub(in crate::quic) fn export_expiry(&self) {
-        export_expiry(&self.tls_settings.purpose, &lock(&self.endpoint.source).1);
+        if let (EndpointRole::Node, Some(expires)) = (&self.tls_settings.purpose, self.expires) {
+            // Exact until the year 2106.
+            let expires = f64::from(saturating_u32(expires));
+            metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
+        }
     }
 
     /// Uses these credentials for new connections, both to authenticate and to verify peers.
@@ -297,7 +304,8 @@ impl ReloadableEndpoint {
             self.endpoint.generation.set(self.endpoint.generation.get() + 1);
         }
         self.tls_settings = tls_settings;
-        export_expiry(&self.tls_settings.purpose, credentials);
+        self.expires = credentials.expires();
+        self.export_expiry();
         Ok(())
     }
 }
@@ -337,17 +345,14 @@ pub(in crate::quic) fn open(
     let acceptor = Arc::new(Mutex::new(acceptor));
     let endpoint = Endpoint { quinn, client, names, source, trust, acceptor, generation: Signal::new(0) };
     let identity = credentials.identity().clone();
-    export_expiry(purpose, credentials);
-    Ok((endpoint.clone(), ReloadableEndpoint { endpoint, identity, tls_settings }))
-}
-
-/// Shows in the metrics how long a node can use its certificate.
-fn export_expiry(purpose: &EndpointRole, credentials: &Credentials) {
-    if let (EndpointRole::Node, Some(expires)) = (purpose, credentials.expires()) {
-        // Exact until the year 2106.
-        let expires = f64::from(saturating_u32(expires));
-        metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
-    }
+    let reloadable = ReloadableEndpoint {
+        endpoint: endpoint.clone(),
+        identity,
+        expires: credentials.expires(),
+        tls_settings,
+    };
+    reloadable.export_expiry();
+    Ok((endpoint, reloadable))
 }
 
 /// The reason why a QUIC endpoint could not be opened.
