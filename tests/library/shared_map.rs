@@ -21,7 +21,7 @@ fn decoding_needs_no_second_copy_of_the_entries() {
     let allocated = allocation_counter::measure(|| {
         let entries = MapDeserializer::<_, Error>::new((0..ENTRIES).map(|key| (key, key)));
         let map = SharedMap::<u64, u64>::deserialize(entries).unwrap();
-        assert_eq!(map.len() as u64, ENTRIES);
+        assert_eq!(u64::try_from(map.len()), Ok(ENTRIES));
     });
     assert!(allocated.bytes_max < ENTRIES * ENTRY_BYTES * 3 / 2, "{allocated:?}");
 }
