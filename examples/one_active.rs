@@ -94,6 +94,7 @@ async fn serve<F>(
 where
     F: Future<Output = io::Result<u64>>,
 {
+    // The TTL keeps the example short. Use about 10 s in production, so that the lease survives a leader failover.
     let lease = client.lease(Duration::from_secs(2)).await?;
     let elected = lease.elect("reports", instance.to_string()).await?;
     tracing::info!("instance {instance} is active with fencing token {}", elected.token());

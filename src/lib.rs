@@ -3,7 +3,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | run a node in your process | [`RaftNode`], from a [YAML file](guide::configuration) or a [`RaftConfig`] |
+//! | run a node in your process | [`RaftNode`], from a YAML file or a [`RaftConfig`] |
 //! | read, write and watch keys | [`Client`] and [`Watch`], with the built-in [`KeyValue`] store |
 //! | take a lock, or elect a leader | [`Lease`] and [`LockGuard`] |
 //! | replicate your own state | [`Replicated`] with [`Typed`], or [`StateMachine`] for raw bytes |
@@ -11,11 +11,11 @@
 //! | detect failures or place keys, without Raft | [`SwimNode`] and [`HashRing`] |
 //! | bring your own event loop, sockets and disk | the sans-IO protocols in [`proto`] |
 //! | test your application on real nodes | [`TestCluster`](testing::TestCluster) |
-//! | set up, operate or simulate a cluster | the [guide] |
+//! | set up, operate or simulate a cluster | the manual, which begins at `docs/README.md` in the repository |
 //!
 //! # Example
 //!
-//! `rivven-cluster init` or `join` [creates the node's directory](guide::joining). Then, on each host:
+//! `rivven-cluster init` or `join` creates the node's directory. Then, on each host:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -47,7 +47,7 @@
 //! | `driver-core` | [`driver`]: the tokio task that runs a node, and the segment log |
 //! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`], the clients and [`testing`] |
 //! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
-//! | `quic-aws-lc-rs`, `config-aws-lc-rs` | `quic-core` and `config` with [aws-lc-rs in place of ring](guide::embedding#tls) |
+//! | `quic-aws-lc-rs`, `config-aws-lc-rs` | `quic-core` and `config` with aws-lc-rs in place of ring |
 //! | `driver`, `quic` | the corresponding `-core` feature, plus a store on redb |
 //! | `cli` (default) | `quic` and `config`, plus the `rivven-cluster` binary |
 //! | `knobs` | lets `rivven-sim` lower internal limits; of no use in production |
@@ -148,11 +148,6 @@ pub use self::{
     state_machine::StateMachine,
     typed::{Replicated, Typed},
 };
-
-/// Compiles the example of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;
 
 // The cluster for tests is shared with other crates, and names this one as they do.
 #[cfg(test)]

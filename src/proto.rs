@@ -12,7 +12,7 @@
 //! | consensus only | [`Raft`](raft::Raft) | |
 //! | a client with sessions and retries | [`ClientMachine`](client::ClientMachine) | |
 //!
-//! The chapter on [drivers](crate::guide::driving) lists what your event loop must do.
+//! `docs/develop/custom-driver.md` lists what your event loop must do.
 
 #[doc(inline)]
 pub use crate::{

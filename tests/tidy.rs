@@ -482,7 +482,7 @@ fn every_mutant_of_the_list_still_applies() {
 fn each_regression_seed_has_a_mutant_that_puts_its_bug_back() {
     let (seeds, mutants) = (read("sim/tests/simulator/seeds.rs"), tables("sim/mutants.toml", "mutant"));
     let names = seeds.split("\n#[test]\nfn ").skip(1).filter_map(|test| test.split('(').next());
-    let tests: BTreeSet<&str> = names.filter(|name| !name.starts_with("guide_")).collect();
+    let tests: BTreeSet<&str> = names.collect();
     let named: BTreeSet<&str> =
         mutants.iter().filter_map(|mutant| mutant.get("regression")?.as_str()).collect();
     assert!(tests.len() >= 20, "the tests were not found");

@@ -1,4 +1,4 @@
-# A cluster of three nodes. src/guide/kubernetes.md has the commands that bootstrap it and create the Secrets.
+# A cluster of three nodes. docs/operate/kubernetes.md has the commands that bootstrap it and create the Secrets.
 apiVersion: v1
 kind: Service
 metadata:

@@ -10,6 +10,23 @@
 //! ```
 //!
 //! `rivven-cluster backup` backs up the running cluster, including the database.
+//!
+//! These commands run it as three processes:
+//!
+//! ```sh
+//! cargo build --release --bin rivven-cluster --example disk_store
+//! export PATH=$PWD/target/release:$PWD/target/release/examples:$PATH
+//!
+//! rivven-cluster init --cluster prod --address 127.0.0.1:9091 --folder node1   # prints a token
+//! disk_store node1 run &
+//! for n in 2 3; do
+//!   rivven-cluster join 127.0.0.1:9091 --token TOKEN --address 127.0.0.1:909$n --folder node$n
+//!   disk_store node$n run &
+//! done
+//!
+//! disk_store node1 add cups 2
+//! disk_store node3 get cups
+//! ```
 
 mod store;
 

@@ -3,7 +3,28 @@
 //! They are library functions so that the test suite can run them without a fuzzer, with the corpora in git. The input of
 //! a target is either untrusted data or a *tape*: bytes that determine the random decisions of a run
 //! ([`rivven_cluster::rng::Stream::behind`]), so that changing one byte changes one decision.
-//! `src/guide/fuzzing.md` explains how to run the targets.
+//! `docs/test/fuzzing.md` explains how to run the targets.
+//!
+//! | Target | Exercises | Checks, besides the absence of panics |
+//! |---|---|---|
+//! | `wire` | the frame decoder | decoding makes progress, and each frame survives a round trip |
+//! | `config` | the YAML configuration parser | an error describes the problem and names a line that exists |
+//! | `token` | the text of join tokens | an accepted token prints as it was written, and its debug output hides the secret |
+//! | `join` | the messages of the token exchange | a request survives a round trip |
+//! | `position` | the keys and values of consumer groups | each survives a round trip |
+//! | `typed` | commands, queries and snapshots of a typed state machine with the key-value store | the state survives a round trip |
+//! | `backup` | backup files | a restored store opens |
+//! | `checkpoint` | the checkpoint of the segment log | a damaged checkpoint does not change what a start finds |
+//! | `metadata` | commands on the partition metadata | the metadata stays consistent; a rejected command changes nothing |
+//! | `planner` | replica placement | the plan is valid and does not depend on the order of its arguments |
+//! | `raft` | three Raft members with crashes, without snapshots or membership changes | one leader per term; members apply the same entries; applied entries are durable on a quorum |
+//! | `node` | three nodes with restarts, disk errors and corrupted messages | each node's invariants; no alarm about a correct peer |
+//! | `storage` | both stores with power losses, failed syncs and bit flips | the recovered state matches a model |
+//! | `replica` | the simulation of one partition | all invariants of `rivven-sim replicas` |
+//! | `swim` | the simulation of a few SWIM members | all invariants of `rivven-sim swim --seeds N` |
+//! | `cluster` | the pure world; the tape determines the cluster shape and the fault plan | all invariants of that world except `liveness` |
+//!
+//! `cluster` simulates at most three seconds for each input, so use a sweep for operations and procedures.
 
 #[cfg(feature = "storage")]
 mod backup;

@@ -1,6 +1,6 @@
 //! A single-node register with a deliberate bug: it acknowledges a write before the value is durable.
 //!
-//! The tutorial in `sim/src/guide/protocol.md` explains it.
+//! The tutorial in `docs/test/protocol.md` explains it.
 
 use std::collections::VecDeque;
 

@@ -3,13 +3,13 @@
 //! | To simulate | Use |
 //! |---|---|
 //! | a rivven cluster | the `rivven-sim` binary, or [`world::run`] |
-//! | your own program that embeds a node | [`Simulation`](application::Simulation), and its [chapter](guide::application) |
+//! | your own program that embeds a node | [`Simulation`](application::Simulation), and `docs/test/application.md` |
 //! | your own state machine on a rivven cluster | [`Application`](workload::app::Application) |
 //! | your own store | the [storage suite](storage::suite) |
-//! | your own sans-IO protocol | [`Protocol`](protocol::Protocol), and its [tutorial](guide::protocol) |
+//! | your own sans-IO protocol | [`Protocol`](protocol::Protocol), and `docs/test/protocol.md` |
 //! | your own application that uses quinn | [`Network`](quic::Network) |
 //!
-//! The [guide] has examples, and lists the faults, workloads and invariants.
+//! Paths that begin with `docs/` are pages of the manual in the repository. There are also [examples](guide::examples).
 //!
 //! # Parts and Cargo features
 //!
@@ -29,6 +29,25 @@
 //!
 //! Every `select!` is biased, and every map is ordered. No simulated code reads the system clock or the system's random
 //! numbers; even the TLS keys are derived from the seed.
+//!
+//! # Source layout
+//!
+//! Each part imports only the ones above it.
+//!
+//! | Part | Module | Contents |
+//! |---|---|---|
+//! | `kit` | `protocol`, `quic` | the simulation of your own protocols and QUIC applications |
+//! | | `runtime`, `faults` | the event queue, clocks and random choices; the faults and their bursts |
+//! | | `trace`, `report` | the trace and its hash; the HTML timeline |
+//! | | `search`, `linearizability` | `shrink`, `inevitable` and `explore`; the checker for registers |
+//! | `cluster` | `scenario`, `faults` | the shape of a run, and its fault plan |
+//! | | `world`, `storage` | the pure and the turmoil world; simulated disks and the storage suite |
+//! | | `workload`, `checkers` | the built-in application and its clients; the invariants |
+//! | | `observe`, `search` | coverage marks and recordings; `sweep` and `merge` |
+//! | | `releases`, `flight` | nodes of earlier releases; the replay of flight recordings |
+//! | `application` | | the scheduler and the API for programs that embed a node |
+//! | `components` | one for each command | the component worlds, which implement the trait `Component` |
+//! | `cli` | | the commands of the `rivven-sim` binary |
 #![warn(unused_qualifications)]
 // The documentation links to the items of all features.
 #![cfg_attr(not(feature = "cluster"), allow(rustdoc::broken_intra_doc_links))]

@@ -6,6 +6,105 @@
 //!
 //! A client that asks for changes that have been compacted gets [`Compacted`]. It must read the current state and
 //! resume from there.
+//!
+//! # Example
+//!
+//! This state machine tracks the players that are online. A `History` keeps the recent changes, so that a client can
+//! ask any node for the changes after a log index.
+//!
+//! ```
+//! use std::collections::BTreeMap;
+//!
+//! use bytes::Bytes;
+//! use rivven_cluster::id::LogIndex;
+//! use rivven_cluster::proto::history::{Change, History};
+//! use rivven_cluster::proto::wire::codec;
+//! use rivven_cluster::state_machine::{Context, RestoreError, StateMachine};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Deserialize, Serialize)]
+//! struct Lobby {
+//!     /// The name of each player, by the session of the player's client.
+//!     players: BTreeMap<LogIndex, Bytes>,
+//!     history: History<()>,
+//! }
+//!
+//! impl Lobby {
+//!     fn new() -> Lobby {
+//!         Lobby { players: BTreeMap::new(), history: History::begin(LogIndex::default()) }
+//!     }
+//!
+//!     fn record(&mut self, at: LogIndex, name: Bytes, is_online: bool) {
+//!         let (before, after) = if is_online { (None, Some(())) } else { (Some(()), None) };
+//!         self.history.record(Change { at, key: name, before, after }, 0);
+//!     }
+//! }
+//!
+//! impl StateMachine for Lobby {
+//!     /// The command is a name. The player is online until the session ends.
+//!     fn apply_in(&mut self, context: &Context, name: &[u8]) -> Bytes {
+//!         let Some(session) = context.session else { return Bytes::from("this command needs a session") };
+//!         let name = Bytes::copy_from_slice(name);
+//!         if let Some(previous) = self.players.insert(session, name.clone()) {
+//!             self.record(context.index, previous, false);
+//!         }
+//!         self.record(context.index, name, true);
+//!         self.history.trim();
+//!         Bytes::new()
+//!     }
+//!
+//!     /// Required by the trait, although the node reaches only `apply_in`.
+//!     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+//!         self.apply_in(&Context::new(index, 1), command)
+//!     }
+//!
+//!     fn session_ended(&mut self, context: &Context, session: LogIndex) {
+//!         if let Some(name) = self.players.remove(&session) {
+//!             self.record(context.index, name, false);
+//!             self.history.trim();
+//!         }
+//!     }
+//!
+//!     /// Clients may have seen changes that were lost, so their positions become invalid.
+//!     fn recovered(&mut self, context: &Context) {
+//!         self.history = History::begin(context.index);
+//!     }
+//!
+//!     /// The query is a log index. The result has the changes after it.
+//!     fn query(&self, after: &[u8]) -> Bytes {
+//!         self.query_again(after, LogIndex::default())
+//!     }
+//!
+//!     fn query_again(&self, after: &[u8], seen: LogIndex) -> Bytes {
+//!         let after: LogIndex = codec::decode(after).unwrap_or_default();
+//!         let changes = self.history.after(after.max(seen)).map(Iterator::collect::<Vec<_>>);
+//!         codec::encode(&changes).into()
+//!     }
+//!
+//!     /// If there is no change yet, the query waits for the empty prefix, which matches every key.
+//!     fn waits_for(&self, after: &[u8]) -> Option<Bytes> {
+//!         let has_changes = self.history.after(codec::decode(after).ok()?).ok()?.next().is_some();
+//!         (!has_changes).then(Bytes::new)
+//!     }
+//!
+//!     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+//!         self.history.keys_after(after)
+//!     }
+//!
+//!     fn snapshot(&self) -> Bytes {
+//!         codec::encode(self).into()
+//!     }
+//!
+//!     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+//!         *self = codec::decode_state(snapshot).map_err(|error| RestoreError(error.to_string()))?;
+//!         Ok(())
+//!     }
+//! }
+//! ```
+//!
+//! A client goes online with `lease.session().propose(name)`, and follows the changes by calling `Client::watch_query`
+//! in a loop. For the next query, it uses the index of the last change in the result, or `Answered::applied` if that is
+//! greater.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! Replicas stay identical only if they all apply a command in the same way. A new binary may apply the same log
 //! differently, even if it only fixes a bug. The log therefore records which version is active at each index. See
-//! [the guide](crate::guide::state_machine#upgrade-a-state-machine).
+//! `docs/develop/versioning.md`.
 
 use core::ops::RangeInclusive;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The name keeps a node with a different state machine out of the cluster. The versions make rolling upgrades safe:
 /// the leader activates the next version with a log entry once every member supports it, so all nodes switch at the
 /// same index. The state machine selects its behavior by [`Context::version`](crate::state_machine::Context::version).
-/// Both need feature level 4. See [the guide](crate::guide::state_machine#upgrade-a-state-machine).
+/// Both need feature level 4. See `docs/develop/versioning.md`.
 ///
 /// The default has no name and supports only version 1.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

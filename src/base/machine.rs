@@ -3,7 +3,7 @@
 //! A protocol never uses a socket, a clock, a disk or the operating system's random source. Its *driver* passes in
 //! events and the current time, and polls for the actions to perform. The driver is a tokio task in production, a
 //! discrete-event loop in the simulator, or a fuzzer. They all call the same four methods, so they all run the same
-//! protocol code. [The guide](crate::guide::idea) explains the design.
+//! protocol code. `docs/internals/architecture.md` explains the design.
 //!
 //! ```text
 //!   input, now ──► handle ──┐
@@ -30,8 +30,8 @@ use crate::base::time::Instant;
 
 /// A sans-IO protocol, which deterministically turns inputs and the passage of time into outputs.
 ///
-/// Every implementation upholds the [laws](crate::guide::idea#the-contract). To replicate application state,
-/// implement [`StateMachine`](crate::StateMachine) instead.
+/// Every implementation upholds the laws. To replicate application state, implement
+/// [`StateMachine`](crate::StateMachine) instead. See `docs/internals/architecture.md#the-contract`.
 pub trait Machine {
     /// An event that the driver passes to the protocol.
     type Input;

@@ -56,6 +56,71 @@ impl Stream {
     ///
     /// A decision among up to 2^8 choices consumes one byte, among up to 2^16 choices two bytes, and otherwise eight
     /// bytes. They are read as a little-endian number, modulo the number of choices.
+    ///
+    /// # Example
+    ///
+    /// A fuzz target for two SWIM members:
+    ///
+    /// ```
+    /// use std::net::SocketAddr;
+    /// use std::time::Duration;
+    ///
+    /// use rivven_cluster::id::NodeId;
+    /// use rivven_cluster::proto::machine::Machine;
+    /// use rivven_cluster::proto::rng::Seed;
+    /// use rivven_cluster::proto::swim::{Config, Input, Output, Start, Swim};
+    /// use rivven_cluster::proto::time::{Instant, WallSeconds};
+    ///
+    /// fn member(id: u8) -> Swim {
+    ///     let node = NodeId::new(id.into()).unwrap();
+    ///     let config = Config::new(node, "fuzz".parse().unwrap(), SocketAddr::from(([10, 0, 0, id], 7946)), 1);
+    ///     let start = Start { wall: WallSeconds(1), remembered: None, seed: Seed::new(id.into()) };
+    ///     Swim::start(config, start, Instant::ORIGIN).unwrap()
+    /// }
+    ///
+    /// pub fn fuzz(tape: &[u8]) {
+    ///     let mut choices = Seed::new(0).stream("fuzz", 0).behind(tape);
+    ///     let mut members = [member(1), member(2)];
+    ///     let records = [*members[0].record(), *members[1].record()];
+    ///     members[0].introduce(&records[1]);
+    ///     members[1].introduce(&records[0]);
+    ///     let mut in_flight: Vec<(usize, Vec<u8>)> = Vec::new();
+    ///     let mut now = Instant::ORIGIN;
+    ///
+    ///     while choices.tape_left() > 0 {
+    ///         if in_flight.is_empty() || choices.chance(1, 4) {
+    ///             now = now + Duration::from_millis(choices.below(256));
+    ///             members.iter_mut().for_each(|member| member.handle_timeout(now));
+    ///         } else {
+    ///             let (sender, mut bytes) = in_flight.remove(choices.below(in_flight.len() as u64) as usize);
+    ///             if choices.chance(1, 8) {
+    ///                 let position = choices.below(bytes.len() as u64) as usize;
+    ///                 bytes[position] ^= 1 << choices.below(8);
+    ///             }
+    ///             if !choices.chance(1, 8) {
+    ///                 let (from, via) = (records[sender].id, records[sender].address);
+    ///                 members[1 - sender].handle(now, Input::Datagram { from, via, bytes });
+    ///             }
+    ///         }
+    ///         for (index, member) in members.iter_mut().enumerate() {
+    ///             while let Some(output) = member.poll() {
+    ///                 // Pass `Output::Event` to your own code here, and assert its invariants.
+    ///                 if let Output::Datagram { bytes, .. } = output {
+    ///                     in_flight.push((index, bytes));
+    ///                 }
+    ///             }
+    ///             member.assert_invariants();
+    ///         }
+    ///     }
+    /// }
+    ///
+    /// fn main() {
+    ///     // A smoke test that needs no fuzzer.
+    ///     let mut tape = [0; 4096];
+    ///     Seed::new(1).stream("tape", 0).fill(&mut tape);
+    ///     fuzz(&tape);
+    /// }
+    /// ```
     #[must_use]
     pub fn behind(self, tape: &[u8]) -> Stream {
         Stream { tape: Some(Tape { bytes: tape.into(), read: 0 }), ..self }

@@ -103,8 +103,21 @@ pub enum ClientOutput {
 ///   application ◄───────── Done ─────────── ClientMachine ◄─ Answered ─ transport ◄─ node
 /// ```
 ///
-/// The guide describes [how to drive it](crate::guide::driving#driving-a-client), and `examples/own_loop.rs` is a
-/// complete example.
+/// `examples/own_loop.rs` is a complete example.
+///
+/// For each `Send` output, send the request and report the outcome of the attempt with `Answered`. `OpaqueRequest` and
+/// `OpaqueReply` convert from and to its types.
+///
+/// | Outcome | When to report it |
+/// |---|---|
+/// | `Ok(reply)` | The node replied. |
+/// | `Err(Failure::NotSent(_))` | The request certainly did not reach the node, for example because connecting failed. |
+/// | `Err(Failure::Lost(_))` | The request may have been sent, but no reply arrived. |
+/// | `Err(Failure::Refused(_))` | The node rejected the client's certificate. |
+/// | `Err(Failure::TooLarge(_))` | The request exceeds the size that nodes accept. |
+///
+/// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice. Give
+/// connections keepalives, because the client waits for a silent node until its timeout.
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,

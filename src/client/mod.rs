@@ -18,8 +18,7 @@
 //! | inspect or reset the positions of a consumer group | [`GroupPositions`] |
 //! | change the members of the cluster | [`Client::members`], [`Client::change_members`] |
 //!
-//! The guide has chapters on [keys, locks and leader election](crate::guide::coordination), on
-//! [your own state machine](crate::guide::state_machine), and on [topics](crate::guide::partitions).
+//! `docs/README.md` lists the pages on keys, locks, topics and errors.
 //!
 //! The logic of these clients is sans-IO. Use [`proto::client`](crate::proto::client) to run it over your own
 //! transport.

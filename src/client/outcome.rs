@@ -43,8 +43,8 @@ pub enum ClientError {
     /// The command may or may not have been applied, and may still be applied later.
     ///
     /// A read that does not find the command therefore proves nothing. Outside a session, retry only a conditional or
-    /// deduplicated command. In a session, end the session before you read. The guide has
-    /// [both recipes](crate::guide::consensus#retry-after-an-unknown-outcome).
+    /// deduplicated command. In a session, end the session before you read.
+    /// `docs/develop/errors.md#retry-after-an-unknown-outcome` has both recipes.
     #[error("it is unknown whether the command took effect: {0}")]
     Unknown(String),
     /// A node rejected the request. The command was not applied and never will be.
@@ -131,7 +131,24 @@ pub enum ClientError {
 impl ClientError {
     /// Returns why the client has no access, or `None` for any other error, such as an outage.
     ///
-    /// The client stays usable: the same call succeeds when its [access returns](crate::guide::access#when-access-changes).
+    /// The client stays usable: the same call succeeds when its access returns. See
+    /// `docs/operate/access.md#when-access-changes`.
+    ///
+    /// One node may have a wrong clock or an outdated policy. A client therefore reports a refused certificate only if
+    /// most nodes refuse it, or if all that it asks know of its revocation, apart from nodes that have halted or not
+    /// joined yet. Until it has learned the members, each address in its file counts as a node. It dials each refusing
+    /// node once a second.
+    ///
+    /// | Part of the client | Without access | When the access returns, or the file is renewed |
+    /// |---|---|---|
+    /// | a call | It is denied. A write that was in flight can end with an unknown outcome. | The next call succeeds, unless its timeout ends before the next dial. |
+    /// | a watch or a consumer | `next` is denied. `kv watch` and `consume --follow` say so, and wait. | It continues where it stopped. |
+    /// | a held lock | Its guard reports it as lost, and `lock` stops its command. A holder that may still read the lock keeps it, but cannot release it. | A lost lock stays lost. |
+    /// | a dropped guard or lease | Its release is retried until the session expires. | It is released. |
+    ///
+    /// A change that leaves a client the permissions that it uses does not disturb it. Handshakes with an unknown CA
+    /// count against a limit for each host, so stop or renew such clients: more than ten delay new connections of the
+    /// others there.
     #[must_use]
     pub fn denial(&self) -> Option<DenialKind> {
         if let ClientError::Rejected(Rejection::Denied(reason)) = self {

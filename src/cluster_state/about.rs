@@ -31,7 +31,7 @@ pub struct MachineStatus {
 ///
 /// Both nodes applied the same log, but produced different answers or states. The usual causes are a nondeterministic
 /// `apply`, and a binary that changes the semantics of existing commands without a new version. See
-/// [the guide](crate::guide::state_machine_reference#when-replicas-diverge).
+/// `docs/develop/state-machine-rules.md#when-replicas-diverge`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the state machines of node {node} and node {leader} have diverged {}: node {node} supports {}, node {leader} supports {}, and version {version} is active",

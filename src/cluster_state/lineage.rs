@@ -31,7 +31,9 @@ const NODES_PER_SECOND: u64 = 10;
 /// Cluster time for which the survivor of a recovery dials the former members.
 const SEARCH_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The [identity of a cluster](crate::guide::backups#lineage): a random ID, and a generation that each recovery and restore raises.
+/// The identity of a cluster: a random ID, and a generation that each recovery and restore raises.
+///
+/// See `docs/operate/disaster-recovery.md#split-brain`.
 ///
 /// As text, it looks like `5f1c09a7e2d4.1798654321.8b02f6c1`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -110,8 +110,8 @@ fn value_of<'a>(line: &'a str, label: &str) -> Option<&'a str> {
 impl Client {
     /// Creates a client from a [`ClientFile`], with a request timeout of 10 s. Call this inside a tokio runtime.
     ///
-    /// A certificate from `access issue` [expires after 90 days](crate::guide::access#issue-a-certificate) by default.
-    /// The client uses a renewed certificate as soon as the file is replaced.
+    /// A certificate from `access issue` expires after 90 days by default. The client uses a renewed certificate as
+    /// soon as the file is replaced. See `docs/operate/certificates.md#issue-a-certificate`.
     ///
     /// # Errors
     ///

@@ -59,9 +59,13 @@ pub struct NodeFile {
     ///
     /// While these files exist, the node signs the certificates of joining nodes.
     pub authority: PathBuf,
-    /// Limit of the [scrub](crate::guide::damage#scrub) in bytes per second, if it is not the default.
+    /// Limit of the scrub in bytes per second, if it is not the default.
+    ///
+    /// See `docs/operate/disk-problems.md#damaged-disk`.
     pub scrub_rate: Option<u64>,
-    /// [Priority](crate::guide::consensus#fitness-to-lead) of the node for the leadership. Defaults to 0.
+    /// Priority of the node for the leadership. Defaults to 0.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
     pub priority: u8,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
     pub(super) has_directive: bool,
@@ -112,7 +116,9 @@ impl NodeFileError {
 }
 
 impl RaftNode {
-    /// Starts a node from a [YAML file](crate::guide::configuration), as `rivven-cluster run` does.
+    /// Starts a node from a YAML file, as `rivven-cluster run` does.
+    ///
+    /// See `docs/reference/configuration.md`.
     ///
     /// The node serves probes and metrics if the file has a `metrics_address`, and reloads its certificates when they change. It
     /// logs through `tracing`, so install a subscriber. It installs no signal handlers: call [`RaftNode::shutdown`] to

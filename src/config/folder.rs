@@ -117,7 +117,9 @@ impl NodeFolder {
         NodeFolder { rack: Some(rack.into()), ..self }
     }
 
-    /// Makes a joining node a [standby learner](crate::guide::operating#voters-and-learners) instead of a voter.
+    /// Makes a joining node a standby learner instead of a voter.
+    ///
+    /// See `docs/operate/membership.md#voters-and-learners`.
     #[must_use]
     pub fn as_learner(self) -> NodeFolder {
         NodeFolder { is_learner: true, ..self }
@@ -174,7 +176,8 @@ impl NodeFolder {
 
     /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
     ///
-    /// It writes a [founding record](crate::guide::joining#the-founding-record) into the store, which works for any state machine.
+    /// It writes a founding record into the store, which works for any state machine. See
+    /// `docs/internals/consensus.md#bootstrap`.
     ///
     /// Returns a join token for up to 10 nodes, which is valid for one hour from the node's first start.
     ///

@@ -8,6 +8,9 @@
 //! | a comment | `authority/ca.pem` | `init` refuses the CA. |
 //!
 //! Earlier releases ignore the comments and accept the record, so their directories get all of this at their first start.
+//!
+//! `run --found` needs no record, but refuses a directory whose marker `enrolled` shows that its node has been a
+//! member.
 #![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
 
 use std::fs;

@@ -11,6 +11,22 @@
 //! | a member | it is a member | nothing changes |
 //!
 //! The directory is locked only while files are written. A private key is never overwritten without a copy.
+//!
+//! A repeated join asks the cluster about the node in the directory, and never overwrites a private key without keeping
+//! a copy.
+//!
+//! | The directory holds | Result |
+//! |---|---|
+//! | an interrupted join, or a node that has not started yet | The same node joins, with the options that you pass now. This takes no further use of the token. |
+//! | a member | Nothing changes. If you pass another address, rack or role, the error says how to change it. If no member answers, `join` says so and succeeds, so that a script can start a stopped cluster. |
+//! | a member that has lost its data | A new node replaces it. |
+//! | a removed node, one whose join was cancelled, or one that was restored on another host | A new node joins. |
+//!
+//! `join` rejects a directory that does not trust the CA of the token. Such a directory belongs to a different cluster,
+//! even if that cluster has the same name, for example after a second `init`.
+//!
+//! A join that is neither started nor cancelled stops being pending after a day, unless it replaces a member that is
+//! still missing. Cancelling it removes its ID permanently, and a member that it was to replace stays.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use core::time::Duration;

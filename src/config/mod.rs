@@ -1,6 +1,6 @@
 //! Reads the YAML file of a node, and sets up a node's directory.
 //!
-//! The guide [lists every key](crate::guide::configuration) with its default.
+//! `docs/reference/configuration.md` lists every key with its default.
 //!
 //! | To | Use |
 //! |---|---|

@@ -287,9 +287,9 @@ fn utf16_byte_order_marks_and_crlf_are_accepted() {
     assert!(no_break.to_string().contains("no-break space"), "{no_break}");
 }
 
-/// Returns the key and the default of each table row in the configuration chapter of the guide.
-fn rows_in_the_guide() -> impl Iterator<Item = (&'static str, &'static str)> {
-    include_str!("../guide/configuration.md").lines().filter_map(|line| {
+/// Returns the key and the default of each table row in the configuration chapter of the manual.
+fn rows_in_the_manual() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("../../docs/reference/configuration.md").lines().filter_map(|line| {
         let (key, cells) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some((key, cells.split_once(" | ")?.0))
     })
@@ -304,7 +304,7 @@ fn keys_of<T: serde::de::DeserializeOwned>() -> Vec<String> {
 }
 
 #[test]
-fn guide_lists_exactly_the_keys_of_the_parser() {
+fn manual_lists_exactly_the_keys_of_the_parser() {
     let mut accepted = BTreeSet::from_iter(keys_of::<Cluster>());
     for (section, keys) in [
         ("tls", keys_of::<paths::Tls>()),
@@ -317,7 +317,7 @@ fn guide_lists_exactly_the_keys_of_the_parser() {
         assert!(accepted.remove(section), "{section} is a section");
         accepted.extend(keys.iter().map(|key| format!("{section}.{key}")));
     }
-    let listed: BTreeSet<String> = rows_in_the_guide().map(|(key, _)| key.to_owned()).collect();
+    let listed: BTreeSet<String> = rows_in_the_manual().map(|(key, _)| key.to_owned()).collect();
     let (missing, unknown) = (&accepted - &listed, &listed - &accepted);
     assert!(missing.is_empty(), "configuration.md lacks {missing:?}");
     assert!(unknown.is_empty(), "configuration.md lists the unknown keys {unknown:?}");
@@ -325,11 +325,11 @@ fn guide_lists_exactly_the_keys_of_the_parser() {
 
 /// Setting a key to its documented default must change nothing. Defaults that are described in words are skipped.
 #[test]
-fn guide_states_the_real_defaults() {
+fn manual_states_the_real_defaults() {
     let empty = "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:9093\"\n  \
         raft:\n  gossip:\n  partitioning:\n  limits:\n  recorder:\n";
     let mut compared = 0;
-    for (path, default) in rows_in_the_guide() {
+    for (path, default) in rows_in_the_manual() {
         let Some((section, key)) = path.split_once('.') else { continue };
         if !default.starts_with(|first: char| first.is_ascii_digit() || first == '`') {
             continue;

@@ -12,8 +12,8 @@ use crate::storage::system_time;
 ///
 /// - [`now`](Clock::now) is monotonic. The node panics if it decreases.
 /// - Its origin is arbitrary, and need not match that of other nodes or of earlier starts.
-/// - It advances at about the rate of real time. Timeouts and leases are measured with it; see the
-///   [assumptions](crate::guide::limits) about clock drift.
+/// - It advances at about the rate of real time. Timeouts and leases are measured with it; see
+///   `docs/guarantees.md#assumptions` about clock drift.
 /// - [`wall`](Clock::wall) may jump in either direction.
 pub trait Clock {
     /// Returns the current monotonic time.

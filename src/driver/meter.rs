@@ -1,9 +1,8 @@
 //! Metrics of a node, exported through the `metrics` facade.
 //!
-//! An application that embeds a node installs an exporter of its choice for version 0.25 of the
-//! `metrics` crate. Without an exporter, the metrics are discarded. The sans-IO protocols
-//! count in plain integers and do not depend on this module; [`Meter`] reads their counters once a second. The guide
-//! [lists all metrics](crate::guide::metrics).
+//! An application that embeds a node installs an exporter of its choice for version 0.25 of the `metrics` crate.
+//! Without an exporter, the metrics are discarded. The sans-IO protocols count in plain integers and do not depend on
+//! this module; [`Meter`] reads their counters once a second. `docs/reference/metrics.md` lists all metrics.
 
 use core::time::Duration;
 
@@ -32,8 +31,8 @@ const LABELED: [&str; 4] = ["rivven_links", "rivven_problems", "rivven_members",
 /// All states of a member in SWIM.
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
-/// The guide's metrics chapter, whose tables are the source of the descriptions.
-const TABLE: &str = include_str!("../guide/metrics.md");
+/// The manual's page of metrics, whose tables are the source of the descriptions.
+const TABLE: &str = include_str!("../../docs/reference/metrics.md");
 
 /// Registers the descriptions of all metrics. Call this once, after installing an exporter.
 pub fn describe() {
@@ -56,7 +55,7 @@ pub struct Metric {
     pub is_counter: bool,
     /// Help text of the metric.
     pub meaning: &'static str,
-    /// Heading under which the guide lists the metric.
+    /// Heading under which the manual lists the metric.
     pub section: &'static str,
 }
 

@@ -13,7 +13,7 @@
 //!
 //! [`Driver`] owns the node and runs the event loop, and other tasks reach it through a [`Handle`]. Production and the
 //! simulator's tokio-based world run the same driver, with different implementations of these traits. To drive a node
-//! without tokio, see [the guide](crate::guide::driving).
+//! without tokio, see `docs/develop/custom-driver.md`.
 
 pub(crate) mod audit;
 mod clock;
@@ -86,6 +86,10 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 /// Inputs come before timers, so a node that was paused reads the queued heartbeats before it suspects its leader. The
 /// driver runs the node as a [`NodeMachine`](crate::node::NodeMachine), and logs its events. It catches panics of the node and returns them as
 /// [`DriverError::Panicked`].
+///
+/// The driver reads two bounded queues, one for peers and one for callers, so that Raft messages never wait behind
+/// client requests. With `Driver::new` they share one queue, unless you call `Handle::separate_inputs` and
+/// `Driver::with_inputs`. A full queue applies backpressure to its senders.
 ///
 /// # Setting up a driver
 ///

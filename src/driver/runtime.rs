@@ -17,6 +17,9 @@
 //! ```
 //!
 //! The standby thread wakes up once per `TAKEOVER` while there are such writes, and not at all otherwise.
+//!
+//! The primary thread writes only if the node has served no reads, records or concurrent writes for 10 ms or four
+//! batches, and not after two consecutive syncs above 2 ms.
 #![expect(clippy::disallowed_types, reason = "a thread is blocked in real time")]
 
 use core::cell::RefCell;

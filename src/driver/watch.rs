@@ -37,8 +37,8 @@ pub struct Leadership {
 impl Leadership {
     /// Returns the term as a fencing token, if this node is the leader and has committed an entry in its term.
     ///
-    /// Send it with [every read and every write](crate::guide::coordination#fencing-tokens) of an external resource, which
-    /// must reject any token lower than the highest it has seen. See the [module](self).
+    /// Send it with every read and every write of an external resource, which must reject any token lower than the
+    /// highest it has seen. See the [module](self) and `docs/develop/locks.md#fencing-tokens`.
     #[must_use]
     pub fn fencing_token(&self) -> Option<Term> {
         self.token

@@ -50,6 +50,14 @@
 //! dialing its own DNS name. It does not bootstrap a cluster until that succeeds. If the check succeeds after a
 //! failure, the node waits longer, because other hosts may still have the old address cached.
 //!
+//! # What the wait allows for
+//!
+//! The wait of a node without peers allows for a DNS lookup of 50 ms and a round-trip time of 200 ms, or of 100 ms if
+//! the first handshake packet is lost. A member can still be too late if the node crashed during their handshake, or if
+//! the member is paused. A pause of the node itself restarts the wait, up to eight times, but can go unnoticed unless
+//! it exceeds the longest election timeout by 250 ms. If the node's IP address has changed, DNS caches must also expire
+//! within 35 s.
+//!
 //! # Reading the source
 //!
 //! All transitions of the bootstrap are in one `match`, in `Formation::assess`. This protocol only tracks the bootstrap

@@ -1,7 +1,7 @@
 //! A complete cluster node as one sans-IO [`Machine`].
 //!
 //! Use this module to embed a node in your own event loop, with your own transport and storage. Start with
-//! [`NodeMachine`], which documents the contract, and [the guide](crate::guide::driving).
+//! [`NodeMachine`], which documents the contract, and `docs/develop/custom-driver.md`.
 //!
 //! A node consumes inputs and produces outputs. Inside it, the formation protocol bootstraps the cluster, Raft
 //! replicates the log, your state machine applies it, and SWIM detects failed members. The durability gate holds each
@@ -144,8 +144,8 @@ pub type Survivor = ForcedRecovery;
 ///
 /// # Driving a node
 ///
-/// As a [`Machine`], this type consumes [`Input`]s and produces [`Output`]s. Its driver has the
-/// [duties of any driver](crate::guide::driving#duties-of-a-driver), and does the following itself:
+/// As a [`Machine`], this type consumes [`Input`]s and produces [`Output`]s. Its driver has the duties in
+/// `docs/develop/custom-driver.md`, and does the following itself:
 ///
 /// - It dials the configured [`peers`](Config::peers), and passes [`Input::WallClock`] at startup and every few seconds.
 /// - It performs the operations of the store. It passes [`Input::Written`] only for the batch in flight, once that is durable.

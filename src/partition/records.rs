@@ -29,6 +29,32 @@ pub struct Record {
 /// A batch in a format of the application, such as the compressed batch of a Kafka client.
 ///
 /// Replicas store and copy it unchanged. It takes `count` offsets.
+///
+/// # Example
+///
+/// ```no_run
+/// use std::sync::Arc;
+/// use std::time::Duration;
+///
+/// use rivven_cluster::client::{PartitionSettings, ProducerSettings, StartAt};
+/// use rivven_cluster::proto::partition::records::OpaqueBatch;
+/// use rivven_cluster::{Consumer, PartitionManager, Producer, RaftNode};
+///
+/// async fn serve(node: &RaftNode, compressed: Vec<u8>) -> Result<(), Box<dyn std::error::Error>> {
+///     let partitions = Arc::new(PartitionManager::open(node.client().clone(), PartitionSettings::default()).await?);
+///     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+///     producer.send_batch(0, OpaqueBatch::new(1, 100, compressed)).await?; // format 1, 100 records
+///
+///     let mut consumer = Consumer::new(partitions, "orders", 0, StartAt::Earliest);
+///     for batch in consumer.next_batches(Duration::from_millis(500)).await? {
+///         if let Some(opaque) = OpaqueBatch::decode(&batch.records)? {
+///             println!("offset {}: {} bytes", batch.first, opaque.bytes.len());
+///         }
+///         consumer.delete_before(batch.end()).await?;
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct OpaqueBatch {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A node has one task in progress at a time. The task must run after all earlier writes, and before all later ones.
-//! [The guide](crate::guide::damage) describes the scrub and the repair.
+//! `docs/internals/durability.md#scrub-and-repair` describes the scrub and the repair.
 
 use core::ops::{Bound, Range};
 

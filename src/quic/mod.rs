@@ -19,8 +19,8 @@
 //!
 //! Nodes and clients connect with mutual TLS 1.3, using certificates from the cluster's CA. A certificate contains an
 //! [`Identity`]: the name of the cluster, and whether the holder is a node (with its ID), a client or an operator. Only
-//! a joining node connects without a certificate, and it can send nothing but its join request. The guide describes the
-//! [roles and their permissions](crate::guide::access#roles).
+//! a joining node connects without a certificate, and it can send nothing but its join request.
+//! `docs/operate/access.md#roles` describes the roles and their permissions.
 //!
 //! # Connections
 //!
@@ -32,6 +32,13 @@
 //!
 //! Control messages, log entries, partition records and snapshots each travel in their own *lane*, so a large snapshot
 //! does not block heartbeats.
+//!
+//! # Crypto providers
+//!
+//! A provider that you install with `CryptoProvider::install_default` before you start a node or a client takes
+//! precedence. It must support QUIC, and the Ed25519 keys of this crate's CA unless you use your own. With the features
+//! for ring, a node logs a warning and uses ring if the provider lacks QUIC or Ed25519. quinn needs ring or aws-lc-rs
+//! to build, and join tokens and the CA always use the library that the feature selects.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

@@ -117,6 +117,20 @@ const SUCCESSOR_BACKLOG_MAX: u64 = 100_000;
 /// One member of a Raft group, as a sans-IO [`Machine`].
 ///
 /// The [module documentation](self) lists its invariants and the duties of its caller.
+///
+/// # Duties of a driver
+///
+/// `Raft` provides only elections and log replication. Prefer `NodeMachine`, because bootstrap, snapshot transfer,
+/// sessions and the durability gate are not part of `Raft`. If you drive it directly:
+///
+/// - Start every member of a new group from the same snapshot at index 1 and term 1, with a `HardState` whose term and
+///   commit index are 1. `HardState::default()` fails with `RecoveryError::TermBelowLog`.
+/// - Give each member of a group a different seed, and each start a different `BootId`.
+/// - Write each `Persist` in order, sync it, and then pass `Persisted` with its number.
+/// - **Hold each `Send` with `after: Some(n)` until the write `n` and all earlier writes are durable.** The gate is
+///   private to the node, so you must enforce this yourself. Otherwise a crash can lose committed entries or elect two
+///   leaders.
+/// - Apply the entries of each `Commit`, and then pass `Applied`.
 pub struct Raft {
     raw: RawNode<Log>,
     clock: ElectionClock,

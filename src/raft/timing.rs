@@ -1,4 +1,15 @@
 //! The election timeout and the heartbeat interval, and their validation.
+//!
+//! # Heartbeats
+//!
+//! When all followers have answered a heartbeat and lack nothing, the leader postpones the next one. It then waits for
+//! a quarter of the shortest election timeout, but for at most three heartbeat intervals: 120 ms by default. That does
+//! not lengthen a failover, because followers count from the last message. By default, an idle leader can pause for 380
+//! ms without causing an election.
+//!
+//! Followers normally learn the commit index from the next append. If no append follows, the leader announces it with a
+//! heartbeat: immediately if it was idle before, and otherwise after 1 ms. If all followers answer, this heartbeat
+//! postpones the next one, too.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -12,8 +23,7 @@ use super::election::{TICK, in_ticks};
 pub struct Timing {
     /// The half-open range from which a follower draws its random election timeout (Raft §5.2).
     pub election_timeout: Range<Duration>,
-    /// Time between two heartbeats of a leader. It is [longer](crate::guide::consensus#heartbeats) while all followers answer
-    /// and lack nothing.
+    /// Time between two heartbeats of a leader. It is longer while all followers answer and lack nothing.
     pub heartbeat_interval: Duration,
 }
 

@@ -10,9 +10,9 @@ use crate::application::state_machine::stored::{BALLAST, Directory};
 impl Stored {
     /// Names the directory of the database. No other node may use it.
     ///
-    /// The node watches the [free space](crate::guide::state_on_disk#disk-space) there, and adds the files `state.reserve`,
-    /// `state.copy` and `state.progress`. By default, a `RaftNode` uses its data directory, which is right only if the database
-    /// is on the same file system.
+    /// The node watches the free space there, and adds the files `state.reserve`, `state.copy` and `state.progress`. By
+    /// default, a `RaftNode` uses its data directory, which is right only if the database is on the same file system.
+    /// See `docs/develop/on-disk-state.md#disk-space`.
     #[must_use]
     pub fn directory(self, path: impl AsRef<Path>) -> Stored {
         self.folder(SystemFolder::of_others(path.as_ref()))

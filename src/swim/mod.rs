@@ -112,6 +112,22 @@ pub use crate::base::time::WallSeconds;
 ///
 /// `Swim` implements [`Machine`] and performs no IO. The driver passes it [`Input`]s and the current time, and carries
 /// out its [`Output`]s. See the [module documentation](self) for the protocol.
+///
+/// # Duties of a driver
+///
+/// Give each start a different `boot` number and seed, and pass `WallClock` every few seconds.
+///
+/// | Output | What the driver does |
+/// |---|---|
+/// | `Datagram` | Sends the datagram, or drops it if the socket cannot take it at once. Never queue datagrams. |
+/// | `Ask` | Sends the request, and passes `Answered` or `Unanswered`. Without either, it times out after ten periods. |
+/// | `Answer` | Returns the answer to a request that the driver passed in as `Asked`. |
+/// | `Resolve` | Resolves the name without blocking the loop, and passes `Resolved`. |
+/// | `Event` | Passes the event to the application. |
+///
+/// Datagrams alone are not enough. A member joins, compares member tables and fetches large metadata through `Ask` and
+/// `Answer`, so **a member whose driver ignores them never joins**. They can exceed the size of a datagram, so use
+/// streams.
 // The fields that nearly every step reads come first. With thousands of members in one process, as in a simulation,
 // none of the members is in a CPU cache.
 #[derive(Clone, Deserialize, Serialize)]

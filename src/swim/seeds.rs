@@ -3,6 +3,16 @@
 //! One name can stand for many members, and these may have formed separate clusters. So each address of a name counts
 //! by itself: it is *lost* while no live member is known there, and [healing](super::heal) pings it. Names are resolved
 //! again for as long as the member runs, because their addresses change.
+//!
+//! | Stage | What the member does |
+//! |---|---|
+//! | It knows no other member yet. | It resolves each seed, and sends a join request to up to 8 of its addresses. It retries after 250 ms, and backs off to about 8 s. |
+//! | It has joined. | Every 5 s, with probability 10 / n, it may ping up to 8 addresses of a seed at which it knows no live member. It first resolves the names that were last resolved more than 30 s ago. |
+//!
+//! Groups that started apart therefore merge once they can reach each other and a seed of one group leads to the other.
+//! That typically takes a few seconds, or up to 35 s more if the DNS records have to be read again. Of a name with more
+//! than 64 addresses, each lookup keeps a random sample. Addresses of a family that the member does not listen on are
+//! skipped.
 
 use core::net::SocketAddr;
 use core::time::Duration;

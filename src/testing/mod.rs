@@ -2,7 +2,7 @@
 //!
 //! The nodes are the production [`RaftNode`](crate::RaftNode), with its threads, its files and QUIC on loopback. They run in
 //! real time, so a test covers one order of events. `rivven_sim::application` runs the same application under other
-//! orders and faults for each seed, in virtual time. The chapter *Test your application* in the guide of `rivven-sim` shows both.
+//! orders and faults for each seed, in virtual time. `docs/test/application.md` shows both.
 #![expect(clippy::disallowed_types, reason = "the nodes use real sockets")]
 
 mod builder;

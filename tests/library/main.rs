@@ -12,7 +12,6 @@
 )]
 
 mod driver;
-mod guide;
 mod manual;
 mod node_allocations;
 mod placement;

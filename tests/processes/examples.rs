@@ -186,9 +186,9 @@ fn swim_node_members_meet_and_report_a_killed_member_dead() {
 #[test]
 fn membership_chapter_shows_swim_node_verbatim() {
     let (chapter, example) =
-        (include_str!("../../src/guide/membership.md"), include_str!("../../examples/swim_node.rs"));
+        (include_str!("../../docs/develop/gossip.md"), include_str!("../../examples/swim_node.rs"));
     let (_, code) = example.split_once("\n\n").expect("a blank line follows the module comment");
-    assert!(chapter.contains(code), "copy examples/swim_node.rs into src/guide/membership.md");
+    assert!(chapter.contains(code), "copy examples/swim_node.rs into docs/develop/gossip.md");
 }
 
 #[test]

@@ -21,6 +21,8 @@ mod lock_holders;
 mod members_cli;
 mod partitions_cli;
 mod partitions_load;
+#[cfg(target_os = "linux")]
+mod quick_start;
 mod secrets;
 mod service;
 #[cfg(target_os = "linux")]

@@ -145,8 +145,8 @@ fn aliases(line: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the program that a page is about.
 fn subject(page: &Page) -> &'static str {
-    let simulator = ["sim/src/guide/README.md", "simulating.md", "found.md", "CONTRIBUTING.md"];
-    if page.path.ends_with("sim/src/guide/protocol.md") {
+    let simulator = ["simulator.md", "simulation.md", "CONTRIBUTING.md"];
+    if page.path.ends_with("docs/test/protocol.md") {
         KIT
     } else if simulator.iter().any(|name| page.path.ends_with(name)) {
         "rivven-sim"

@@ -69,8 +69,7 @@ impl Page {
 
 pub fn pages() -> Vec<Page> {
     let top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root().join(name));
-    let nested =
-        ["src", "sim/src", "examples"].into_iter().flat_map(|directory| files(&root().join(directory), "md"));
+    let nested = ["docs", "examples"].into_iter().flat_map(|directory| files(&root().join(directory), "md"));
     top.into_iter().chain(nested).map(|path| Page::parse(&path)).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Runs your own program, with its `RaftNode`, on simulated hosts: in virtual time, under faults, from an ordinary `#[test]`.
 //!
-//! [Test your application](crate::guide::application) introduces this module, and lists what cannot run in virtual time.
+//! `docs/test/application.md` introduces this module, and lists what cannot run in virtual time.
 //!
 //! | Type | Is |
 //! |---|---|

@@ -1,6 +1,33 @@
 //! Small worlds that each simulate one component, with its own faults and invariants.
 //!
 //! They run far more seeds than the [cluster worlds](crate::cluster) in the same time, or check tighter bounds.
+//!
+//! # Generated input
+//!
+//! A correct cluster never produces most of the input that the library guards against. These worlds generate it:
+//!
+//! | Command | Generates | Requires |
+//! |---|---|---|
+//! | `raft` | any input in any role, membership changes, snapshots, invalid messages and damaged state | Raft's invariants, one reply for each request, and progress afterwards |
+//! | `metadata` | invalid and delayed commands, failing processes and damaged snapshots, beside the real controller | The metadata accepts exactly what a model does. The cluster converges, and can evacuate a node. |
+//! | `placement` | nodes, racks, capacities and invalid arguments | Plans are feasible and stable. The ring and rendezvous hashing follow a model. |
+//! | `records` | invalid requests, forged responses, floods, late disk I/O and wrong clocks, for one node's replicas | A model of the log explains each change, expiry, acknowledgment and consumed batch. Exactly the invalid batches are rejected as invalid. |
+//! | `calls` | late, duplicated and arbitrary outcomes, for `ClientMachine` | Each request ends once. A command that may have been applied is never reported as rejected. |
+//! | `nodes` | floods beyond each limit, mutated messages, and stores and jobs that stall or fail | Each request has one reply, no rejected command is applied, and nothing corrupt is installed. |
+//! | `clusters` | wrong peers, DNS records and binaries, recovered disks, and any request about members and tokens | Logs never mix, a node halts only with a cause, and each quorum gets a leader. |
+//! | `damage` | damage and full disks, then scrubs, repairs, salvage, backups and restores | A store returns what was written, or an error that the damage explains. |
+//! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer comes from whole rows at its index. Recoveries and restores agree. |
+//! | `machines` | a log of commands at each feature level, for two replicas | The replica that restores snapshots equals the other, and both follow a model. |
+//! | `inputs` | names, addresses, grants, settings, secrets and flight recordings | Each is accepted exactly if an independent rule says so. Secrets are redacted, and recordings replay. |
+//!
+//! A quarter of the seeds of `raft` and an eighth of those of `nodes` also forge messages that no receiver can detect.
+//! These runs require neither agreement nor progress. `nodes` allows the rejection of any request, and `records` checks
+//! only the errors about validity, limits and sequence numbers.
+//!
+//! # Exhaustive search
+//!
+//! `explore` tries every order of events within small limits, for three replicas of a partition (`--world replicas`) or
+//! three SWIM members (`--world members`). It does not cover Raft or the complete node.
 
 pub mod calls;
 pub mod clusters;

@@ -96,7 +96,7 @@ fn manual_names_only_commands_and_flags_that_exist() {
     crate::help::Program::read(crate::help::KIT, &run).assert_manual_is_true(8);
 }
 
-/// The goal: that the commands work as the guide says, and that another process computes the same trace. The method:
+/// The goal: that the commands work as the manual says, and that another process computes the same trace. The method:
 /// this test starts itself again in another process, which then acts as the program of the example.
 #[test]
 fn the_command_line_finds_shrinks_and_replays() {

@@ -1,15 +1,11 @@
 //! Regression tests: shrunk scenarios that exposed a bug.
 //!
 //! `rivven-sim shrink` prints such a test. Add a comment that describes the bug and ends with "Detected by `INVARIANT`.", or with
-//! "The simulator was wrong." The guide's table of bugs is generated from these comments.
+//! "The simulator was wrong."
 //!
 //! Each test has a mutant in `sim/mutants.toml` that puts its bug back. A change of the library or the simulator can lead a
 //! scenario past its bug, which `rivven-sim mutants --regressions` reports. The test then gets a new scenario. Its name and
 //! comment still describe the original failure, although the new scenario may violate another invariant.
-
-#![expect(clippy::disallowed_methods, reason = "the table of the guide is read and written")]
-
-use core::fmt::Write;
 
 use rivven_cluster::driver::{SegmentStorage, Storage};
 use rivven_cluster::id::{NodeId, WriteId};
@@ -444,41 +440,4 @@ fn pure_seed_4509_keeps_complete_copies() {
     passes(
         r#"{"format":1,"seed":4509,"world":"pure","shape":{"nodes":6,"newcomers":1,"replace_after":0,"gossip_period":200,"certificate_seconds":0,"beat_interval":300,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":5,"goes_on_at":19368,"partitions":0,"backlog":0,"program":"ledger-upgrade","stall_micros":1000,"uses_node_machine":true,"explorers":1,"suspends_access":false,"is_monitored":true,"has_priorities":true,"rest":{"traffic":"records","from":13927,"until":38014},"clients":5,"election_min":132,"election_max":358,"heartbeat":35,"proposals_max":8,"append_bytes_max":1,"appends_in_flight_max":4,"snapshot_entries":30,"retained_entries":2,"snapshot_part_bytes":100,"think":[10,310],"patience":2144,"shared_keys":4,"value_bytes_max":16,"message_micros":[300,4000],"write_micros":[1000,5000],"slow_write_in":35,"slow_write":10,"store":"segments","faults_until":38014,"quorum_until":38014,"work_until":49892,"ends":64892,"ends_early":true},"faults":[{"id":3,"begins":2797,"ends":5438,"fault":{"wrong-program":{"node":2}}},{"id":4,"begins":3443,"ends":3487,"fault":{"power-loss":{"node":6}}},{"id":7,"begins":6343,"ends":7005,"fault":{"loss":{"permille":399}}},{"id":8,"begins":8919,"ends":9389,"fault":{"mtu-black-hole":{"bytes":89,"node":1}}},{"id":11,"begins":9605,"ends":9705,"fault":{"power-loss":{"node":6}}},{"id":12,"begins":9783,"ends":12845,"fault":{"corruption":{"permille":182}}},{"id":13,"begins":10343,"ends":11605,"fault":{"loss":{"permille":26}}},{"id":14,"begins":12039,"ends":12845,"fault":{"clock-jump":{"node":1,"ahead":2443}}},{"id":15,"begins":12039,"ends":12767,"fault":{"clock-jump":{"node":3,"ahead":240}}},{"id":16,"begins":12039,"ends":12845,"fault":{"clock-jump":{"node":4,"ahead":3126}}},{"id":17,"begins":12039,"ends":12845,"fault":{"clock-jump":{"node":5,"ahead":240}}},{"id":18,"begins":12039,"ends":12845,"fault":{"clock-jump":{"node":6,"ahead":1413}}},{"id":19,"begins":12595,"ends":12845,"fault":{"wrong-program":{"node":2}}},{"id":22,"begins":17624,"ends":18101,"fault":{"power-loss":{"node":2}}},{"id":25,"begins":17799,"ends":17876,"fault":{"wrong-program":{"node":5}}},{"id":26,"begins":17799,"ends":17810,"fault":{"wrong-program":{"node":6}}},{"id":32,"begins":22947,"ends":23543,"fault":{"loss":{"permille":166}}},{"id":33,"begins":23471,"ends":26242,"fault":{"isolation":{"node":3}}},{"id":34,"begins":23619,"ends":26585,"fault":{"corruption":{"permille":6}}},{"id":35,"begins":24066,"ends":26637,"fault":{"wrong-program":{"node":1}}},{"id":37,"begins":25390,"ends":26637,"fault":{"loss":{"permille":238}}},{"id":38,"begins":25525,"ends":26349,"fault":{"power-loss":{"node":2}}},{"id":39,"begins":25525,"ends":26583,"fault":{"power-loss":{"node":4}}},{"id":40,"begins":25525,"ends":25653,"fault":{"power-loss":{"node":5}}},{"id":41,"begins":25525,"ends":26637,"fault":{"power-loss":{"node":6}}},{"id":42,"begins":26287,"ends":26292,"fault":{"torn-writes":{"node":5}}},{"id":44,"begins":31535,"ends":33344,"fault":{"mtu-black-hole":{"bytes":161,"node":3}}},{"id":45,"begins":32265,"ends":33853,"fault":{"loss":{"permille":131}}},{"id":46,"begins":33108,"ends":34693,"fault":{"wrong-program":{"node":6}}},{"id":47,"begins":33859,"ends":36944,"fault":{"mtu-black-hole":{"bytes":110,"node":1}}},{"id":48,"begins":34430,"ends":34541,"fault":{"torn-writes":{"node":4}}},{"id":1001,"begins":15648,"ends":15698,"fault":{"restart":{"node":5}}},{"id":1002,"begins":15148,"ends":15198,"fault":{"restart":{"node":5}}},{"id":1003,"begins":14648,"ends":14698,"fault":{"restart":{"node":5}}},{"id":1004,"begins":16148,"ends":19368,"fault":{"restore":{"node":5}}}]}"#,
     );
-}
-
-/// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
-#[test]
-fn guide_lists_every_regression_seed() {
-    let mut table = "| Bug | Detected by | Regression test |\n|---|---|---|\n".to_owned();
-    let tests = include_str!("seeds.rs").split("\n#[test]\nfn ").collect::<Vec<_>>();
-    for pair in tests.windows(2) {
-        let name = pair[1].split_once('(').expect("a function").0;
-        let lines = pair[0].rsplit("\n\n").next().unwrap_or_default().lines();
-        let text: Vec<&str> = lines.map(|line| line.trim_start_matches('/').trim()).collect();
-        let (what, found) = text.split_at(text.iter().position(|line| line.is_empty()).unwrap_or(text.len()));
-        match found.last() {
-            Some(&"The simulator was wrong.") => {}
-            Some(found) => {
-                let invariant =
-                    found.strip_prefix("Detected by ").expect("the last line names the invariant");
-                let _ = writeln!(
-                    table,
-                    "| {} | {} | `{name}` |",
-                    what.join(" "),
-                    invariant.trim_end_matches('.')
-                );
-            }
-            None => assert!(name.contains("guide"), "{name}: which invariant detected it?"),
-        }
-    }
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/guide/found.md");
-    let text = std::fs::read_to_string(page).expect("the page");
-    let (before, rest) = text.split_once("| Bug |").expect("the page has the table");
-    let (_, after) = rest.split_once("\n\n").expect("text follows the table");
-    let wanted = format!("{before}{table}\n{after}");
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(page, &wanted).expect("the page");
-    }
-    let text = std::fs::read_to_string(page).expect("the page");
-    assert!(text == wanted, "run this test with UPDATE=1, and look at the changes");
 }

@@ -1,8 +1,8 @@
 //! The built-in key-value store, with transactions, ranges and watches.
 //!
 //! [`KeyValue`] is the state machine, and [`WithMap`] runs it next to your own. Applications access it through a
-//! [`Client`](crate::Client), as [the guide](crate::guide::coordination) shows. This module defines the requests and
-//! their results:
+//! [`Client`](crate::Client), as `docs/develop/keys-and-watches.md` shows. This module defines the requests and their
+//! results:
 //!
 //! * A [`Command`] reads or writes one key through the log. A query that consists of a key reads it without a log
 //!   entry.
@@ -31,6 +31,27 @@
 //!   application that reads, watches or deletes all keys does not touch them.
 //! * From feature level 5, a system key stays attached to its session when it is overwritten. Otherwise, a plain write
 //!   to the key of a lock would admit the next waiter while the holder still relies on its lease.
+//!
+//! # Comparison with etcd and ZooKeeper
+//!
+//! | etcd | ZooKeeper | rivven-cluster |
+//! |---|---|---|
+//! | flat keys, ranges | tree of znodes | flat keys, `Range` |
+//! | create and mod revision | czxid and mzxid | `Entry::created`, `Entry::modified` |
+//! | version of a key | version of a znode | `Client::version` |
+//! | `Txn` | `multi` | `Transaction` |
+//! | read at a revision, until compaction | none | `Scan::at`, within the history |
+//! | linearizable reads; serializable on request | reads may be stale unless you `sync` | linearizable reads |
+//! | lease with keys, keep-alive | session with ephemeral znodes | `Lease`, `Operation::hold` |
+//! | lease revoke | closing the session | `Lease::end` |
+//! | watch from a revision | one-time watches; persistent watches since 3.6 | `Client::watch` |
+//! | revision of a write | sequential znodes | `Transacted::at`, a unique and increasing index |
+//! | locks and elections in the Go client and `etcdctl` | Apache Curator recipes | methods of `Lease`, and the command line |
+//! | read-write locks and barriers (experimental) | read-write locks, semaphores, double barriers | methods of `Lease` |
+//! | queues (experimental) | queues, counters | not provided |
+//! | `Proclaim` | writing the leader's znode | `LockGuard::set_value` |
+//! | `namespace` | `chroot` | `Client::with_prefix` |
+//! | users and roles for key ranges | an ACL for each znode | grants by prefix for the name in a certificate |
 
 mod authorizer;
 mod beside;
@@ -111,8 +132,8 @@ pub const SYSTEM_PREFIX: &str = "rivven/";
 /// }
 /// ```
 ///
-/// The [`kv`](crate::kv) module describes revisions, ephemeral keys and system keys.
-/// [The guide](crate::guide::coordination) covers transactions, watches, locks and limits.
+/// The [`kv`](crate::kv) module describes revisions, ephemeral keys and system keys. `docs/develop/keys-and-watches.md`
+/// covers transactions and watches.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
     keys: SharedMap<Key, Stored>,

@@ -13,7 +13,7 @@
 //! | keep recent changes for clients that watch your state | [`History`] |
 //! | copy a large state cheaply for a snapshot | [`SharedMap`] |
 //!
-//! [The guide](crate::guide::state_machine) builds a service in three processes, and then upgrades it.
+//! `docs/develop/state-machine.md` builds a service in three processes, and then upgrades it.
 
 mod apply_error;
 mod decoder;
@@ -121,6 +121,10 @@ pub(super) const SHORT_COMMAND: usize = 1024;
 /// some of the waiting queries. Pass the initial state to [`RaftNode::from_file`](crate::RaftNode::from_file), and
 /// access it with [`Client::propose`](crate::Client::propose) and [`Client::query`](crate::Client::query).
 ///
+/// Inside `WithMap`, clients must wrap commands with [`own_command`](crate::kv::own_command), and queries with
+/// [`own_query`](crate::kv::own_query). This trait has no `needs`, so check `context.version` in `apply_in`. Unlike
+/// `Typed`, it checks no snapshot before the log is compacted unless you implement `verifier`.
+///
 /// # Example
 ///
 /// ```
@@ -164,7 +168,7 @@ pub(super) const SHORT_COMMAND: usize = 1024;
 /// * `apply` must be deterministic. Its effect and its result may depend only on the state, the command and the
 ///   [`Context`], never on a clock, random numbers, files or the iteration order of a `HashMap`.
 /// * `apply` must not panic. A panic halts each node that applies the command, again after every restart, until you
-///   [deploy a fix](crate::guide::state_machine_reference#recover-from-a-poison-command). Report an invalid command in its result.
+///   deploy a fix. Report an invalid command in its result.
 /// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
 ///
 /// A `RaftNode` calls the methods one at a time, and drops the state machine, outside of its task. They may block: a slow
@@ -188,7 +192,7 @@ pub(super) const SHORT_COMMAND: usize = 1024;
 /// | wrap a state on disk | [`stored`] |
 /// | choose which commands are rejected when the disk is full | [`grows`] |
 ///
-/// [The guide](crate::guide::state_machine_reference#the-byte-level-trait) has an example with sessions and watches.
+/// The module [`history`](crate::proto::history) has an example with sessions and watches.
 ///
 /// [`apply_in`]: StateMachine::apply_in
 /// [`query_in`]: StateMachine::query_in
@@ -251,7 +255,9 @@ pub trait StateMachine {
         Ok(self.apply_in(context, command))
     }
 
-    /// Returns the check of the commands and queries of [restricted clients](crate::guide::access#permissions).
+    /// Returns the check of the commands and queries of restricted clients.
+    ///
+    /// The module [`access`](crate::access) explains it.
     ///
     /// A node calls this only once. The default denies them all. A wrapper must forward this method.
     #[must_use]

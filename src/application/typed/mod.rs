@@ -76,8 +76,8 @@ use crate::base::id::LogIndex;
 /// * Commands, queries and their results are encoded with bincode, which is not self-describing. Add new enum variants
 ///   at the end. [`SnapshotFormat::Bincode`] lists the serde features that bincode does not support.
 ///
-/// [The reference](crate::guide::state_machine_reference#requirements) has the full list, and
-/// [the tutorial](crate::guide::state_machine) a service in three processes and a rolling upgrade.
+/// `docs/develop/state-machine-rules.md#requirements` has the full list, and `docs/develop/state-machine.md` a service
+/// in three processes and a rolling upgrade.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// A request to change the state. Commands are stored in the log, so add new enum variants at the end.
     type Command: DeserializeOwned + Serialize;
@@ -132,7 +132,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
         codec::is_longer_than(command, SHORT_COMMAND).unwrap_or(true)
     }
 
-    /// Checks that a [restricted client](crate::guide::access#your-own-state-machine) may send a command.
+    /// Checks that a restricted client may send a command.
+    ///
+    /// The module [`access`](crate::access) has an example.
     ///
     /// The leader calls this on its own task before it appends the command, so it must be fast.
     ///
@@ -174,6 +176,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Returns whether a query takes so long that it should run on a clone of the state, on another thread.
     ///
     /// It then delays only its caller, provided that the state is cheap to clone. By default, no query does.
+    ///
+    /// A node runs up to 32 such queries at a time, and cannot cancel them. A client waits for a running query until
+    /// its own timeout.
     #[must_use]
     fn is_long_query(_query: &Self::Query) -> bool {
         false
@@ -209,6 +214,18 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     }
 
     /// Called when that time has come. See [`StateMachine::deadline_reached`](crate::StateMachine::deadline_reached).
+    ///
+    /// Timers and commands take turns. A timer that runs for longer than its period therefore fires less often, and
+    /// delays each request by its own duration.
+    ///
+    /// Timers that are due together share their rounds of consensus. The leader appends them in *bursts* that double up
+    /// to 128 entries, as long as it applies a burst within 20 ms. Each call has its own entry. A state machine that
+    /// runs inline gets one timer call per step, so that the node can send heartbeats between the calls. Two cases need
+    /// care:
+    ///
+    /// - **Slow calls right behind many fast ones** enter the log as one burst, and requests wait for all of them. If a
+    ///   call can take more than a few milliseconds, do its work in parts, or handle all cheap timers in one call.
+    /// - **A call that leaves its deadline in the past for ever** fills the log at the full rate.
     fn deadline_reached(&mut self, _context: &Context) {}
 
     /// Returns whether all methods are always fast. See [`StateMachine::runs_inline`](crate::StateMachine::runs_inline).
@@ -221,14 +238,105 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     fn raised(&mut self, _context: &Context) {}
 
     /// Called when a client session ends. See [`StateMachine::session_ended`](crate::StateMachine::session_ended).
+    ///
+    /// # Example
+    ///
+    /// In this example, a client holds a seat until its session ends, and other clients wait for the seat to become
+    /// free:
+    ///
+    /// ```no_run
+    /// use rivven_cluster::id::LogIndex;
+    /// use rivven_cluster::state_machine::Context;
+    /// use rivven_cluster::{Client, ClientError, Replicated};
+    /// use serde::{Deserialize, Serialize};
+    ///
+    /// #[derive(Clone, Default, Deserialize, Serialize)]
+    /// struct Seat {
+    ///     /// The holder's session. A session ID is the index of the log entry that opened the session.
+    ///     holder: Option<LogIndex>,
+    /// }
+    ///
+    /// impl Replicated for Seat {
+    ///     type Command = (); // takes the seat if it is free
+    ///     type Answer = bool; // whether the caller holds the seat
+    ///     type Query = ();
+    ///     type Reply = bool; // whether the seat is free
+    ///
+    ///     fn apply(&mut self, context: &Context, _command: ()) -> bool {
+    ///         self.holder = self.holder.or(context.session);
+    ///         self.holder.is_some() && self.holder == context.session
+    ///     }
+    ///
+    ///     fn session_ended(&mut self, _context: &Context, session: LogIndex) {
+    ///         if self.holder == Some(session) {
+    ///             self.holder = None;
+    ///         }
+    ///     }
+    ///
+    ///     fn query(&self, _query: ()) -> bool {
+    ///         self.holder.is_none()
+    ///     }
+    ///
+    ///     fn waits(&self, _query: &()) -> bool {
+    ///         self.holder.is_some()
+    ///     }
+    /// }
+    ///
+    /// async fn wait_until_free(client: &Client) -> Result<(), ClientError> {
+    ///     client.typed::<Seat>().watch(&()).await.map(drop)
+    /// }
+    /// ```
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
 
     /// Called on a state that was loaded from a snapshot, just before it replaces `previous`.
     ///
-    /// That happens when a node restarts, joins or has fallen far behind. Fields with `#[serde(skip)]` have their default
-    /// values now. Take the handles of this process from `previous`, and rebuild what is derived from the state: `apply` is
-    /// not called for the commands in the snapshot. Leave the replicated fields unchanged.
-    /// [The guide](crate::guide::embedding#act-on-committed-commands) has an example.
+    /// That happens when a node restarts, joins or has fallen far behind. Fields with `#[serde(skip)]` have their
+    /// default values now. Take the handles of this process from `previous`, and rebuild what is derived from the
+    /// state: `apply` is not called for the commands in the snapshot. Leave the replicated fields unchanged.
+    /// See `docs/develop/embedding.md#act-on-committed-commands`.
+    ///
+    /// # Example
+    ///
+    /// ```
+    /// use std::collections::BTreeMap;
+    ///
+    /// use rivven_cluster::Replicated;
+    /// use rivven_cluster::state_machine::Context;
+    /// use serde::{Deserialize, Serialize};
+    /// use tokio::sync::watch;
+    ///
+    /// #[derive(Clone, Deserialize, Serialize)]
+    /// struct Prices {
+    ///     by_item: BTreeMap<String, u64>,
+    ///     /// Belongs to this process. Its handlers hold the receivers.
+    ///     #[serde(skip)]
+    ///     cache: watch::Sender<BTreeMap<String, u64>>,
+    /// }
+    ///
+    /// impl Replicated for Prices {
+    ///     type Command = (String, u64);
+    ///     type Answer = ();
+    ///     type Query = String;
+    ///     type Reply = Option<u64>;
+    ///
+    ///     fn apply(&mut self, _context: &Context, (item, price): (String, u64)) {
+    ///         self.by_item.insert(item.clone(), price);
+    ///         self.cache.send_modify(|cache| _ = cache.insert(item, price));
+    ///     }
+    ///
+    ///     fn query(&self, item: String) -> Option<u64> {
+    ///         self.by_item.get(&item).copied()
+    ///     }
+    ///
+    ///     fn restored(&mut self, previous: &mut Prices) {
+    ///         self.cache = previous.cache.clone();
+    ///         self.cache.send_replace(self.by_item.clone());
+    ///     }
+    /// }
+    ///
+    /// let (cache, for_handlers) = watch::channel(BTreeMap::new());
+    /// let state_machine = rivven_cluster::Typed::new(Prices { by_item: BTreeMap::new(), cache });
+    /// ```
     fn restored(&mut self, _previous: &mut Self) {}
 
     /// Applies a command that does not have the typed encoding. The default ignores it and returns an empty result.
@@ -248,6 +356,19 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///
     /// Override this method and [`load`](Replicated::load) when a new version changes the layout of the state, so that
     /// nodes with the old binary can still load snapshots during the rolling upgrade.
+    ///
+    /// # The round-trip check
+    ///
+    /// A node checks each snapshot before it compacts the log, which takes the memory of up to two more copies of the
+    /// state. It decodes the bytes without a call of `restored`, and expects the same encoding or the same serialized
+    /// fields, in any order of a `HashMap`. So mark a field that `load` derives from that order with `#[serde(skip)]`,
+    /// and sort a set that you serialize as text. Floats must survive exactly, for which serde_json needs its feature
+    /// `float_roundtrip`. This crate's feature `config` enables it.
+    ///
+    /// The check cannot see a field that `save` omits, a list, a tuple or a tuple struct that `load` reorders, or which
+    /// of two `untagged` variants with the same fields was meant. Nor can it see reordered parts of a field that
+    /// differs from load to load, such as one that contains the time. Beside a `HashMap` or a timestamp, it may miss a
+    /// `#[serde(skip)]` field that `save` writes and `load` forgets.
     #[must_use]
     fn save(&self, version: u16) -> Vec<u8> {
         Self::snapshot_format(version).encode(self)

@@ -5,6 +5,18 @@
 //! exchanges grant.
 //!
 //! A question is sent once. It ends with its answer, or when the session is lost, but never because time has passed.
+//!
+//! # Flow control
+//!
+//! The producers and consumers of one `PartitionManager` share their requests: each carries up to 512 partitions of one
+//! node. Idle consumers hold one request for each node, however many partitions they read, and do not count toward the
+//! limit on requests of other callers.
+//!
+//! | Mechanism | Rule |
+//! |---|---|
+//! | window | A client has as many bytes in flight to or from a node as were acknowledged in the last round trip plus 350 ms, from 256 KiB to 8 MiB. For followers and snapshots, that period is a second. No timer repeats data that may still arrive. |
+//! | shares | The partitions that wait for a window get equal shares of its bytes. A partition that is at most 16 KiB beyond its share goes first: its next batch waits for about one window and two batches, whatever the backlog of the others. A large batch is read that early only by a consumer that had reached the end of the log. When many partitions begin at once, their first batches leave in the order of their sizes, and a member reads their backlogs in turn. |
+//! | backoff | A partition that refuses a request is asked again after 30 ms, and then ever less often, up to once a second. A new leader or a recovered ISR ends the pause. Batches above 1 KiB stay in the client until the leader has said that it accepts them. |
 
 mod payload;
 

@@ -57,8 +57,8 @@
 //! * A client can end its session by sending an empty command with the sequence number [`Ticket::END`].
 //! * A keep-alive also acknowledges responses, so that the session discards them.
 //!
-//! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it.
-//! From level 6, a restricted client has a quota, and [operators can end sessions](crate::guide::access#sessions).
+//! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it. From level 6, a
+//! restricted client has a quota, and operators can end sessions. See `docs/operate/access.md#sessions`.
 
 mod control;
 mod lookahead;

@@ -29,7 +29,17 @@ use crate::node::protocol::request::RemoteRequest;
 use crate::node::{Caller, Rank, Rejection, Reply, Request};
 use crate::partition::metadata::Command;
 
-/// The `tracing` target of the [audit log](crate::guide::access#audit-log).
+/// The `tracing` target of the audit log.
+///
+/// See `docs/operate/access.md#audit-log`.
+///
+/// | Field | Content |
+/// |---|---|
+/// | level and message | `INFO allowed` or `WARN refused` |
+/// | `caller`, `certificate` | the name, or `unknown` for a peer that has proved none, and the ID of the certificate |
+/// | `address` | the address of the peer; absent for the node's own process |
+/// | `request`, `result` | what was requested and how it ended, with the names of topics, and with control characters escaped; never a value or the secret of a token |
+/// | `suppressed` | the number of this caller's events that were left out before this one |
 pub const AUDIT_TARGET: &str = "rivven_cluster::audit";
 /// Period of the rate limits.
 const PERIOD: Duration = Duration::from_secs(10);

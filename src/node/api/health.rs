@@ -46,7 +46,9 @@ pub struct Health {
     pub pending_joins: Vec<PendingJoin>,
     /// The progress of the scrub, and the damaged and repaired records.
     pub integrity: Integrity,
-    /// Why the node is not [fit to lead](crate::guide::consensus#fitness-to-lead) at this moment.
+    /// Why the node is not fit to lead at this moment.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
     pub unfitness: Option<Unfitness>,
     /// The node's priority for the leadership.
     pub priority: u8,
@@ -56,7 +58,9 @@ pub struct Health {
     pub database: Option<DatabaseUsage>,
 }
 
-/// What a node has [verified and repaired](crate::guide::damage) since it started.
+/// What a node has verified and repaired since it started.
+///
+/// See `docs/operate/disk-problems.md`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Integrity {

@@ -252,7 +252,9 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// This node's state machine has [diverged](crate::guide::state_machine_reference#when-replicas-diverge) from another node's.
+    /// This node's state machine has diverged from another node's.
+    ///
+    /// See `docs/develop/state-machine-rules.md#when-replicas-diverge`.
     Diverged(Difference),
     /// This leader has found two members with conflicting addresses. Correct the configuration of one of them.
     AddressConflict(AddressConflict),
@@ -334,7 +336,9 @@ pub enum Event {
         /// Sender of the message.
         from: NodeId,
     },
-    /// This leader transfers its leadership to a voter that is [fitter](crate::guide::consensus#fitness-to-lead).
+    /// This leader transfers its leadership to a voter that is fitter.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
     #[non_exhaustive]
     Resigning {
         /// That voter.
@@ -364,7 +368,9 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node has dropped a reader of its database, which [retained](crate::guide::state_on_disk#readers) too much.
+    /// The node has dropped a reader of its database, which retained too much.
+    ///
+    /// See `docs/develop/on-disk-state.md#disk-space`.
     #[non_exhaustive]
     ReaderDropped {
         /// That reader.

@@ -118,7 +118,9 @@ pub enum NotReady {
     /// The node has begun a graceful shutdown.
     #[error("the node is shutting down")]
     ShuttingDown,
-    /// The node's state machine has [diverged](crate::guide::state_machine_reference#when-replicas-diverge).
+    /// The node's state machine has diverged.
+    ///
+    /// See `docs/develop/state-machine-rules.md#when-replicas-diverge`.
     #[error(
         "the node's state machine has diverged from the others; stop the rollout, and restart the node with its previous binary or replace it"
     )]
@@ -318,7 +320,7 @@ pub enum Halt {
 /// The state machine has panicked or returned an error while it changed its state.
 ///
 /// The node's data directory is intact, and a restart makes the same call again. See
-/// [the guide](crate::guide::state_machine_reference#recover-from-a-poison-command).
+/// `docs/develop/state-machine-rules.md#recover-from-a-poison-command`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the state machine failed to {} at index {index}, under version {version}: {message}; a restart makes the same call again, so fix the cause first",

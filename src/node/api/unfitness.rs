@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The reason why a node is not [fit to lead](crate::guide::consensus#fitness-to-lead). It still votes.
+/// The reason why a node is not fit to lead. It still votes.
+///
+/// See `docs/internals/consensus.md#leader-eligibility`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unfitness {

@@ -134,7 +134,9 @@ impl Request {
         NodeRequest::Snapshot.into()
     }
 
-    /// Creates a request that limits the [scrub](crate::guide::damage#scrub) of a node until it restarts.
+    /// Creates a request that limits the scrub of a node until it restarts.
+    ///
+    /// See `docs/operate/disk-problems.md#damaged-disk`.
     ///
     /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
     #[must_use]
@@ -142,7 +144,9 @@ impl Request {
         NodeRequest::ScrubRate(bytes_per_second).into()
     }
 
-    /// Creates a request that sets the [priority](crate::guide::consensus#fitness-to-lead) of a node until it restarts.
+    /// Creates a request that sets the priority of a node until it restarts.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
     ///
     /// The fit voter with the highest priority becomes the leader. The default is 0. Only operators and members may send the request.
     #[must_use]

@@ -1,6 +1,6 @@
 //! The durability gate: no message leaves the node until the writes that it depends on are durable.
 //!
-//! [The guide](crate::guide::gate) explains why. A message that depends on a batch waits in a queue, which the gate
+//! `docs/internals/durability.md` explains why. A message that depends on a batch waits in a queue, which the gate
 //! releases strictly in order.
 //!
 //! ```text
@@ -12,6 +12,43 @@
 //! written. It promises nothing, so it counts as durable as soon as all before it are.
 //!
 //! The very first batch holds the boot number. Until it is durable, no message leaves at all.
+//!
+//! # Example
+//!
+//! In this example, a new node has a first message queued for its peer, but sends it only after its first write is
+//! confirmed:
+//!
+//! ```
+//! use rivven_cluster::proto::node::{Config, Durable, Input, LinkState, Node, Output};
+//! use rivven_cluster::proto::{machine::Machine, rng::Seed, time::Instant};
+//! use rivven_cluster::{KeyValue, id::NodeId, id::PeerName};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let [own, other] = [1, 2].map(|id| NodeId::new(id).expect("node IDs start at 1"));
+//!     let peer: PeerName = "10.0.0.2:9093".parse()?;
+//!     let config = Config::new(own, "10.0.0.1:9093".parse()?, [peer.clone()].into());
+//!     let now = Instant::ORIGIN;
+//!     let mut node = Node::start(config, Seed::new(1), Durable::default(), KeyValue::default(), now)?;
+//!     node.handle(now, Input::Link { name: peer, state: LinkState::Up { node: other } });
+//!
+//!     let Some(Output::Write(batch)) = node.poll() else { panic!("a node first writes its boot number") };
+//!     assert_eq!(node.poll(), None);
+//!
+//!     node.handle(now, Input::Written(batch.id));
+//!     assert!(matches!(node.poll(), Some(Output::Send { .. })));
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Tests
+//!
+//! - The simulator tracks the durable contents of each disk. Its invariant `durable-promise` checks that the disk
+//!   contains what each outgoing message promises.
+//! - `sim/tests/simulator/gate.rs` runs three nodes under an adversarial driver. It reorders, duplicates and drops
+//!   messages, completes writes at arbitrary times, and crashes nodes with the batch in flight either kept or lost.
+//! - `src/node/gate/tests/orders.rs` tries every sequence of up to seven operations on the gate alone.
+//! - `sim/mutants.toml` contains deliberate bugs in the gate, such as `vote-before-durable`. The simulator must detect
+//!   each of them.
 
 use std::collections::VecDeque;
 

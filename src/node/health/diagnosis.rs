@@ -6,6 +6,10 @@
 //!
 //! A node sends only over connections that it has dialed, so a connection says nothing about the way back. The node
 //! therefore sends a [probe](super::readiness) to each connected peer that has been silent. All releases answer it.
+//!
+//! With the default timeouts, a peer is unreachable, unanswered or behind after 10 s, gossip is blocked after 15
+//! protocol periods, and a node is reported as unready after a minute. A disk is slow after three writes of more than
+//! 250 ms, and hung after 4 s.
 
 use core::net::SocketAddr;
 use core::time::Duration;

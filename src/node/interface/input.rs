@@ -56,6 +56,9 @@ impl NodeInput {
     ///
     /// This is optional: without it, the node relies on timeouts. Omit it for [`Lane::Records`](crate::node::Lane::Records),
     /// because a full queue of records does not mean that the peer is down.
+    ///
+    /// Queries that wait for the peer are rejected, and commands that were forwarded to it end with an unknown outcome.
+    /// Raft probes the peer until it responds. This changes no membership and marks no node dead.
     #[must_use]
     pub fn unreachable(node: NodeId) -> NodeInput {
         NodeInput::local(LocalInput::Unreachable(node))

@@ -28,9 +28,9 @@ use crate::node::{Config, Durable, Node, Output, StartError};
 /// 3. Call `handle` for each [`NodeInput`] that has arrived, and then `handle_timeout`.
 ///
 /// Messages, requests, jobs and tasks of the store are opaque, so the loop stays correct when a release adds a feature.
-/// [The guide](crate::guide::driving) lists the duties of a driver. The read-only methods of [`Node`], such as
-/// [`status`](Node::status), are available through `Deref`. Of these, [`state_machine`](Node::state_machine) blocks while a
-/// job has the state machine, so read the state with a query instead.
+/// `docs/develop/custom-driver.md` lists the duties of a driver. The read-only methods of [`Node`], such as
+/// [`status`](Node::status), are available through `Deref`. Of these, [`state_machine`](Node::state_machine) blocks
+/// while a job has the state machine, so read the state with a query instead.
 ///
 /// # Examples
 ///

@@ -1,6 +1,10 @@
 //! The pace of the scrub, which reads the whole store again and again in order to find decay before a reader does.
 //!
 //! The store decides what a step reads. The node pauses after each step in proportion to its bytes.
+//!
+//! The scrub begins 10 s after startup. A pass counts as at least 256 MiB, so a small store is read every 32 s. The
+//! first segment of a pass, the current one, a suspected one and the snapshot are read on the disk thread, which delays
+//! writes.
 
 use core::time::Duration;
 

@@ -11,6 +11,9 @@
 //! Every node measures the time from receiving the last timestamped entry until it last heard from a leader, and a new
 //! leader adds that to the entry's time. The former leader wrote the timestamp earlier, and both clocks run at the same
 //! rate, so the sum is never too late. Only the time without a leader is not counted.
+//!
+//! While a lease, a timer or a join token is pending, the leader records the time at least every 5 s, and before it
+//! shuts down. A crash of all nodes therefore sets it back by at most 5 s.
 
 use core::time::Duration;
 

@@ -52,6 +52,7 @@
 //! data, and relies on the partition leader to report which replicas are in sync.
 
 pub mod command;
+mod feature_level;
 mod nodes;
 mod partition;
 mod partitions;
@@ -68,6 +69,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::command::{Alteration, Command, Election, FenceReason, Outcome, PlanId, PlanPart, Refusal};
+pub use self::feature_level::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 pub use self::nodes::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
 pub use self::plans::{ActivePlan, PLAN_PART};
@@ -86,10 +88,6 @@ pub const PARTITIONS_MAX: usize = 1_000_000;
 ///
 /// The limit ensures that the encoded metadata fits into one frame, so that clients can fetch it.
 pub const PARTITIONS_ACCEPTED: usize = 300_000;
-/// Feature level of empty metadata, before any command has raised it.
-pub const FEATURE_LEVEL_FIRST: u16 = 1;
-/// Highest feature level that this version of the library supports.
-pub const FEATURE_LEVEL: u16 = 7;
 
 /// A change made by a command, for components that watch the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -40,6 +40,9 @@
 //!
 //! The planner neither copies data nor carries out plans: [`steps`] schedules the changes, and the controller proposes
 //! them. It ignores the size of partitions, and counts each replica as one unit.
+//!
+//! The planner proves that a plan has the fewest possible moves only for up to a few thousand pairs of partition and
+//! node. For larger clusters, it reports how far the plan can be from the minimum.
 
 mod board;
 mod certificate;
@@ -158,6 +161,30 @@ pub enum PlanError {
 ///
 /// The result is deterministic, and does not depend on the order of `nodes` and `placements`. If all constraints can be
 /// met, planning again from the result yields no changes. Otherwise it rarely yields any.
+///
+/// # Example
+///
+/// ```
+/// use rivven_cluster::id::{NodeId, PartitionId, TopicId};
+/// use rivven_cluster::proto::partition::hash;
+/// use rivven_cluster::proto::partition::planner::{Placement, PlanError, PlanNode, Proof, plan};
+///
+/// fn main() -> Result<(), PlanError> {
+///     let nodes: Vec<PlanNode> = (1..=4).filter_map(NodeId::new).map(PlanNode::new).collect();
+///     let new_partition = |number| Placement {
+///         partition: PartitionId { topic: TopicId::new(1), number },
+///         key: hash::key("my-topic", number),
+///         factor: 3,
+///         replicas: Vec::new(),
+///     };
+///     let placements: Vec<Placement> = (0..8).map(new_partition).collect();
+///     let planned = plan(&nodes, &placements)?;
+///     assert_eq!((planned.changes.len(), planned.certificate.moves), (8, 24));
+///     assert_eq!(planned.certificate.proof, Proof::Minimal);
+///     assert_eq!(planned.certificate.replicas_after, 1_000_000); // the fullest node, in millionths of its share
+///     Ok(())
+/// }
+/// ```
 ///
 /// # Errors
 ///

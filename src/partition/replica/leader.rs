@@ -1,4 +1,8 @@
 //! The leader of a partition: it appends records, serves fetches, commits, and proposes ISR changes.
+//!
+//! The time for which a follower may lag restarts with each leader epoch. So that repeated elections do not keep a
+//! silent follower in the ISR, a returning leader deducts its last epochs in which the follower never fetched, down to
+//! a quarter of that time.
 
 use std::collections::VecDeque;
 

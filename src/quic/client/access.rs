@@ -30,7 +30,7 @@ pub enum AccessError {
 /// # Access control
 ///
 /// These methods need an operator certificate and feature level 5. A change returns when it is committed, and is safe
-/// to repeat. See [the guide](crate::guide::access).
+/// to repeat. See `docs/operate/access.md`.
 impl Client {
     /// Returns the restrictions and revocations of the cluster, with a linearizable read.
     ///

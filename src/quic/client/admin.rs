@@ -164,7 +164,7 @@ impl Client {
     /// Raises the cluster's feature level to 3, which transactions, leases and watches require.
     ///
     /// The methods that need this level call it for you. It does nothing if the level is already 3 or higher. Raising
-    /// the level is [irreversible](crate::guide::upgrading#irreversible-steps).
+    /// the level is irreversible. See `docs/operate/upgrade.md`.
     ///
     /// # Errors
     ///
@@ -179,7 +179,9 @@ impl Client {
         Ok(())
     }
 
-    /// Raises the cluster's [feature level](crate::guide::upgrading#feature-levels) to at least `level`.
+    /// Raises the cluster's feature level to at least `level`.
+    ///
+    /// See `docs/reference/compatibility.md#feature-levels`.
     ///
     /// This is irreversible. Levels above 3 ([`TRANSACTIONS`]) require an operator certificate.
     ///

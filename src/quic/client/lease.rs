@@ -99,9 +99,8 @@ impl Drop for Shared {
 impl Client {
     /// Creates a [`Lease`] with this lifetime (TTL), and renews it in the background.
     ///
-    /// A longer lifetime survives longer outages, but the locks of a crashed process are released later. 10 s
-    /// [suits most applications](crate::guide::coordination#choose-a-ttl). The lifetime is clamped to between 1 s
-    /// and 24 h.
+    /// A longer lifetime survives longer outages, but the locks of a crashed process are released later. 10 s suits
+    /// most applications. The lifetime is clamped to between 1 s and 24 h. See `docs/develop/locks.md#choose-a-ttl`.
     ///
     /// # Errors
     ///

@@ -56,8 +56,8 @@ impl Client {
     /// changes nothing. However, you may receive the answer to the duplicate: an unknown topic or a different partition
     /// count can be the effect of this very command.
     ///
-    /// A client certificate can change topics. Most other commands
-    /// [require an operator certificate](crate::guide::access#roles).
+    /// A client certificate can change topics. Most other commands require an operator certificate. See
+    /// `docs/operate/access.md#roles`.
     ///
     /// # Errors
     ///

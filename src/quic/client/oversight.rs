@@ -57,7 +57,7 @@ type Holders = SortedMap<String, Vec<Bytes>>;
 
 /// # The sessions of others
 ///
-/// These methods need an operator certificate, and ignore the client's prefix. See [the guide](crate::guide::access#sessions).
+/// These methods need an operator certificate, and ignore the client's prefix. See `docs/operate/access.md#sessions`.
 impl Client {
     /// Lists sessions in the order of their IDs, with their locks and keys. It takes several reads, and is no snapshot.
     ///

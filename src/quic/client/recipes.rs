@@ -47,7 +47,7 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 /// A paused process can resume after its lock has passed to another client, and act before it notices. To protect an
 /// external resource, send the [`token`](Self::token) with every read and every write. On both, the resource must store
 /// the highest token that it has seen, and reject lower ones. For data in the cluster, write through
-/// `guard.lease().session()` instead. The guide explains [both methods](crate::guide::coordination#fencing-tokens).
+/// `guard.lease().session()` instead. `docs/develop/locks.md#fencing-tokens` explains both methods.
 ///
 /// To break a lock, [end the session](Client::end_sessions) of its holder. Deleting its key does not fence that session.
 ///

@@ -185,8 +185,8 @@ impl ClientSession {
     ///
     /// - [`ClientError::SessionExpired`] if the session has ended. An earlier attempt may have been applied.
     /// - [`ClientError::Unknown`] if the timeout expired after the command was sent, or if its answer was lost and is
-    ///   no longer cached. The command is applied at most once, possibly later. Another call is a new command, so
-    ///   [end the session and read](crate::guide::consensus#retry-after-an-unknown-outcome) before you retry.
+    ///   no longer cached. The command is applied at most once, possibly later. Another call is a new command, so end
+    ///   the session and read before you retry.
     /// - The other errors of [`Client::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
@@ -344,8 +344,8 @@ impl Client {
     /// # Errors
     ///
     /// Returns [`ClientError::TooManySessions`] if the cluster's session table is full, or if this client has its
-    /// [quota](crate::guide::access#sessions). Otherwise fails like
-    /// [`Client::propose`]. A session whose reply was lost expires by itself.
+    /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
+    /// `docs/operate/access.md#sessions`.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let until = self.now() + self.patience();
         let request = || Request::Propose(Proposal::Open { lifetime });

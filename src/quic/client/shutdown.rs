@@ -16,12 +16,18 @@ use crate::quic::task::boxed;
 impl Client {
     /// Shuts this client and all of its clones down gracefully.
     ///
-    /// Writes and records in flight complete, and dropped locks and leases are released. That takes at most 10 s. All other
-    /// calls, also those of producers, consumers and watches, then fail with [`ClientError::Closed`]. The guide
-    /// [has the details](crate::guide::embedding#shut-down).
+    /// Writes and records in flight complete, and dropped locks and leases are released. That takes at most 10 s. All
+    /// other calls, also those of producers, consumers and watches, then fail with [`ClientError::Closed`].
     ///
     /// [`RaftNode::shutdown`](crate::RaftNode::shutdown) does this for the clients of its node. If this future is dropped,
     /// the client accepts no further write; call this again or [`close`](Self::close).
+    ///
+    /// 1. The client refuses new writes, and reports all of its leases and locks as lost. Consumer group members commit
+    ///    the records that they have processed, and leave.
+    /// 2. The client completes the writes and records in flight, and releases the locks and leases that you have
+    ///    dropped, or that you drop within 500 ms. It retries them for up to 5 s, and waits 5 s more for the last
+    ///    attempts. A write ends with an unknown outcome only if it stays unconfirmed for that long. So does a
+    ///    barrier's `leave` that still waits for the others.
     pub async fn shutdown(&self) {
         if let Some(endpoint) = self.drain_and_close().await {
             endpoint.notify_nodes().await;

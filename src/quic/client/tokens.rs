@@ -45,7 +45,8 @@ pub enum TokenError {
 
 /// # Join tokens
 ///
-/// A [join token](crate::guide::joining#join-tokens) lets a new node join the cluster. Tokens require feature level 4.
+/// A join token lets a new node join the cluster. Tokens require feature level 4. See
+/// `docs/operate/deploy.md#join-tokens`.
 impl Client {
     /// Creates a join token that admits up to `uses` nodes within `lifetime`.
     ///

@@ -22,9 +22,9 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// The watch resumes from the last index that it has seen, so it misses nothing when a connection breaks or the leader
 /// changes.
 ///
-/// The cluster keeps a [limited history](crate::guide::limits#sizes). A watch that falls too far behind fails with
-/// [`Refusal::Compacted`](crate::kv::Refusal::Compacted). Read the range again, and start a new watch. The guide shows
-/// how to [maintain a local copy](crate::guide::coordination#watches) this way.
+/// The cluster keeps a limited history. A watch that falls too far behind fails with
+/// [`Refusal::Compacted`](crate::kv::Refusal::Compacted). Read the range again, and start a new watch.
+/// `docs/develop/keys-and-watches.md#watches` shows how to maintain a local copy this way.
 ///
 /// Each pending call of `next` is a long poll, so watch one prefix instead of many keys. With the default limits, a
 /// client can have 3,072 of them on a remote node, and 65,536 on a node in its own process.

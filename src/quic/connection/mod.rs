@@ -1,4 +1,7 @@
 //! Shared by both ends of a connection: identification of the peer, reading of frames, and reasons for closing.
+//!
+//! All connections use quinn. Driving `quinn-proto` from the node's task would save little of the time of a write,
+//! which does not justify a second implementation of dialing, admission and certificate renewal.
 
 pub(super) mod closing;
 mod congestion;

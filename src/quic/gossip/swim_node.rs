@@ -49,8 +49,8 @@ pub struct SwimConfig {
     pub advertise_addr: Option<SocketAddr>,
     /// The seed members to join through, as `host:port`.
     ///
-    /// A DNS name can stand for many members, including this one. It is [resolved again](crate::guide::membership#seeds)
-    /// for as long as the member runs.
+    /// A DNS name can stand for many members, including this one. It is resolved again for as long as the member runs.
+    /// See `docs/develop/gossip.md#seeds`.
     #[doc(alias = "seeds")]
     pub known_peers: Vec<PeerName>,
     /// The interval between two probes in milliseconds, at least 10. Defaults to 1000.
@@ -145,8 +145,8 @@ pub enum SwimNodeError {
 ///
 /// A `SwimNode` joins through its [seed members](SwimConfig::known_peers), learns about all other members, and probes
 /// them in the background. Read its current view with [`members`](Self::members), and follow changes with
-/// [`events`](Self::events). The view is [eventually consistent](crate::guide::membership#what-you-can-rely-on): a
-/// member that was declared dead can come back.
+/// [`events`](Self::events). The view is eventually consistent: a member that was declared dead can come back. See
+/// `docs/develop/gossip.md#what-you-can-rely-on`.
 ///
 /// Call [`leave`](Self::leave) to shut down gracefully. If you drop the member instead, the others detect a crash.
 /// Either way, its port is free at once.

@@ -12,9 +12,37 @@ const CACHE_DIVISOR: usize = 16;
 
 /// The memory for a node with a small state. It sizes the node's caches and queues.
 ///
-/// The guide lists [the shares, and what comes on top of them](crate::guide::limits#memory). In the YAML file, the budget is
+/// In the YAML file, the budget is
 /// `memory_bytes`. Otherwise, pass it to [`RaftNode::with_memory`](crate::RaftNode::with_memory) or
 /// [`NodeBuilder::with_memory`](crate::quic::NodeBuilder::with_memory).
+///
+/// | Purpose | Key | Share | Of 128 MiB (default) | Of 1 GiB |
+/// |---|---|---|---|---|
+/// | Raft log since the last snapshot | `raft.snapshot_bytes` | 1/16 | 8 MiB | 64 MiB |
+/// | compacted entries for followers, at most 10,000 | `raft.retained_bytes` | 1/32 | 4 MiB | 32 MiB |
+/// | recent records | | 1/16 | 8 MiB | 64 MiB |
+/// | records that wait for the disk | | 1/16 | 8 MiB | 64 MiB |
+/// | index of records on disk | | 1/16 | 8 MiB | 64 MiB |
+/// | pending queries | `limits.reads_bytes_max` | 1/16 | 8 MiB | 64 MiB |
+/// | requests and responses | `limits.callers_bytes_max` | 1/4, at least 33 MiB | 33 MiB | 256 MiB |
+/// | windows of distant clients | | 1/4 of the row above | 8 MiB | 64 MiB |
+/// | flight recorder | `recorder.memory_bytes` | 1/32 | 4 MiB | 32 MiB |
+/// | **sum** | | | **89 MiB** | **704 MiB** |
+///
+/// The rest is for the binary, its threads and the segments that it is reading. A node that an application starts
+/// without a YAML file has the shares of 1 GiB, unless it uses `RaftNode::with_memory`. These come on top of the
+/// budget:
+///
+/// | Purpose | Memory |
+/// |---|---|
+/// | a state in memory | Several times its size. Each snapshot is one contiguous buffer with the whole state, and a follower keeps its old state until it has decoded the new one. |
+/// | a state on disk | the cache of its database |
+/// | Raft log of a large state | Up to twice the last snapshot. A leader also keeps the entries that a live follower lacks, while they are smaller than the state. |
+/// | summary of each replica | 200 bytes for each of its last 4,096 producers, and 56 bytes per chunk of its log. Chunks grow with the log: a 1 MB log has about 200 chunks, and a 1 TB log about 10,000. A second copy exists during startup and while a checkpoint is written. |
+/// | index of the segments | 40 bytes per partition and leader epoch in each 16 MiB segment |
+/// | queries of watches and lock waiters | up to 1.5 times `limits.reads_bytes_max` |
+/// | each busy connection | up to 1 MiB in each direction |
+/// | each backup that is reading the state | a snapshot and its log |
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct MemoryBudget(usize);
 

@@ -30,7 +30,7 @@ const BASE_PORT: u16 = 9093;
 /// the same CA.
 ///
 /// This type has only the common settings, and starts a node without gossip, join tokens or a metrics endpoint.
-/// [`RaftNode::from_file`](crate::RaftNode::from_file) supports [all settings](crate::guide::configuration).
+/// [`RaftNode::from_file`](crate::RaftNode::from_file) supports all settings. See `docs/reference/configuration.md`.
 ///
 /// # Examples
 ///
@@ -100,7 +100,7 @@ pub struct RaftConfig {
     pub votes: bool,
     /// Whether the node serves reads under a leader lease, without contacting a quorum. Defaults to `false`.
     ///
-    /// Lease reads [rely on clocks](crate::guide::consensus#lease-reads).
+    /// Lease reads rely on clocks. See `docs/guarantees.md#assumptions`.
     pub lease_reads: bool,
     /// The settings for hosting partition replicas. Defaults to `None`, which hosts none.
     ///

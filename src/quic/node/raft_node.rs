@@ -40,8 +40,24 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// directory within a few seconds.
 ///
 /// A node can also stop by itself, for example when its disk fails or it is removed from the cluster. A server should
-/// wait on [`stopped`](Self::stopped) and exit when that returns. [The guide](crate::guide::embedding) shows how a node
-/// fits into a larger program.
+/// wait on [`stopped`](Self::stopped) and exit when that returns. `docs/develop/embedding.md` shows how a node fits
+/// into a larger program.
+///
+/// # File descriptors and threads
+///
+/// A `RaftNode` needs eight spare file descriptors to start. After that, a shortage does not halt it. While the process
+/// has no free file descriptor, the segment log waits for one and logs a warning, which to the cluster is a slow disk.
+/// While it cannot start a thread, snapshots and other background jobs run one at a time.
+///
+/// # Blocking
+///
+/// A `RaftNode` calls and drops a state machine or a database only where blocking is allowed, with its tokio runtime as
+/// the current one. So `RwLock::blocking_read`, `Handle::block_on` and a driver that owns a runtime all work. There are
+/// three exceptions:
+///
+/// - The authorizer runs on the node's task, and so do the calls of a state machine that runs inline.
+/// - `Stored::open` reads the database on the thread that calls it.
+/// - `NodeBuilder::start_on` restores the state machine on the thread that calls it.
 ///
 /// # Examples
 ///
@@ -125,7 +141,9 @@ impl RaftNode {
         Health::of_reply(&self.handle.request(Caller::Operator, NodeRequest::Health.into()).await?)
     }
 
-    /// Sets the [priority](crate::guide::consensus#fitness-to-lead) of this node for the leadership, until it stops.
+    /// Sets the priority of this node for the leadership, until it stops.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
     ///
     /// The fit voter with the highest priority becomes the leader, but not in its first 20 election timeouts after a restart.
     /// The default is 0, or `raft.priority` in the configuration file.
@@ -161,7 +179,9 @@ impl RaftNode {
         &self.clients.own
     }
 
-    /// Opens a client like [`client`](Self::client) that has the [rights of an operator](crate::guide::access#roles).
+    /// Opens a client like [`client`](Self::client) that has the rights of an operator.
+    ///
+    /// See `docs/operate/access.md#roles`.
     ///
     /// It can change the members and transfer the leadership. The leader may be another node, so the client needs an
     /// operator certificate. A node from a file reads `operator.pem` and `operator.key` next to that file, also after a renewal. A node without
@@ -260,9 +280,13 @@ impl RaftNode {
     /// Shuts the node down gracefully, and waits until it has stopped.
     ///
     /// First its [clients shut down](Client::shutdown): writes and records in flight complete, and dropped locks are
-    /// released. The node then answers the commands that it has accepted, and transfers its leaderships. It remains a member
-    /// of the cluster. When this returns, its ports, threads and files are released, and its state machine is dropped, unless
-    /// the state machine blocks for longer than the [time limits](crate::guide::embedding#shut-down).
+    /// released. The node then answers the commands that it has accepted, and transfers its leaderships. It remains a
+    /// member of the cluster. When this returns, its ports, threads and files are released, and its state machine is
+    /// dropped, unless the state machine blocks for longer than the time limits below.
+    ///
+    /// The clients get at most 10 s. The node gets 2 s, or 10 s while a slow state machine owes results, and then tells
+    /// each client which requests to send elsewhere. It waits 5 s more for a state machine that hangs, and 15 s for a
+    /// disk. You can then start the node again in the same process.
     ///
     /// # Errors
     ///

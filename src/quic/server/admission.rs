@@ -8,6 +8,8 @@
 //! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (RFC
 //! 9000 §8.1.2). So a sender with forged addresses never occupies the other half. It costs an honest peer one round
 //! trip.
+//!
+//! After a burst of 20 failures, an address is limited to ten connection attempts per second.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};

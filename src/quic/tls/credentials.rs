@@ -21,8 +21,8 @@ use crate::quic::{Identity, IdentityError};
 /// A certificate and its private key, with the certificate authorities (CAs) that its holder trusts.
 ///
 /// Load credentials from PEM files with [`read`](Self::read), or issue them with an
-/// [`Authority`](crate::quic::Authority). The [`Identity`] in the certificate determines the
-/// [role](crate::guide::access#roles) of its holder.
+/// [`Authority`](crate::quic::Authority). The [`Identity`] in the certificate determines the role of its holder. See
+/// `docs/operate/access.md#roles`.
 pub struct Credentials {
     /// Trusted authorities. There are several while an authority is being replaced.
     pub(in crate::quic) authorities: Vec<CertificateDer<'static>>,

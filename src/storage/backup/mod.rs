@@ -1,6 +1,6 @@
 //! Backups: the state of a cluster or of one node in a single checksummed file.
 //!
-//! The guide describes how to [take and restore them](crate::guide::backups).
+//! `docs/operate/backup.md` describes how to take and restore them.
 //!
 //! # What a backup contains
 //!

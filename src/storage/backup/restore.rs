@@ -125,7 +125,9 @@ impl<R: Read> Backup<R> {
         Backup { database: Some(stored.handle().clone()), unchecked: Some(stored.rules()), ..self }
     }
 
-    /// Makes the restore create an independent cluster, as for a [drill](crate::guide::backups#test-a-backup).
+    /// Makes the restore create an independent cluster, as for a drill.
+    ///
+    /// See `docs/operate/backup.md#test-a-backup`.
     ///
     /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the backup, and is no peer of it.
     #[must_use]

@@ -9,6 +9,22 @@
 //!
 //! This work piggybacks on write batches, and proceeds in small steps while the store is idle. A batch with partition
 //! records that needs a new file waits for it if no file is free.
+//!
+//! # The size of a data directory
+//!
+//! Besides the records that its topics retain, with about 64 bytes for each batch, a node's data directory holds at
+//! most:
+//!
+//! | Content | Size |
+//! |---|---|
+//! | deleted records that are not reclaimed yet | as much as the retained records, plus 3 segments of 16 MiB |
+//! | log entries since the last snapshot | `raft.snapshot_bytes` (rounded up to a segment), or twice the state if that is larger |
+//! | the active segment and preallocated segments | 9 segments, or 5 more than the log has used between two snapshots, records included, if that is larger |
+//! | snapshots | two |
+//! | the unused end of each segment | the size of one write, and on average at most half of the segment |
+//!
+//! When the disk fills up, space is reclaimed more aggressively, until at most 1/16 of the retained data plus one
+//! segment is left.
 
 use std::io;
 

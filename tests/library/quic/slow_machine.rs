@@ -145,7 +145,7 @@ async fn stop_leader_during_writes() {
     assert_eq!(nodes.client(leader % 3 + 1).typed::<Count>().query(&None).await, Ok(done));
 }
 
-/// The procedure of the guide.
+/// The procedure of the manual.
 #[tokio::test]
 async fn a_cluster_recovers_from_a_poison_command_with_a_corrected_binary() {
     let mut nodes = three_nodes().start(|_| Typed::new(Count::<false>(0))).await.unwrap();

@@ -489,7 +489,7 @@ async fn a_flood_of_datagrams_is_bounded_and_counted() {
 #[tokio::test]
 async fn exported_metrics_match_the_documented_table() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let table = include_str!("../../../src/guide/metrics.md");
+    let table = include_str!("../../../docs/reference/metrics.md");
     let in_table: BTreeSet<&str> =
         table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     sleep(Duration::from_millis(1500)).await;

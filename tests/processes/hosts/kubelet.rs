@@ -15,7 +15,7 @@ struct Kubelet {
     last_address: u8,
 }
 
-/// The address of the first pod and its metrics, as the guide passes them to `init` and `restore`.
+/// The address of the first pod and its metrics, as the manual passes them to `init` and `restore`.
 const FIRST: &str = "--address rivven-0.rivven.shop.svc:9093 --metrics [::]:9100";
 
 impl Kubelet {

@@ -111,7 +111,7 @@ fn node_that_restarts_at_a_new_address_is_found_through_dns() {
     assert_eq!(get(&hosts[0]), "after");
 }
 
-/// The steps of the guide, and then an interruption of all connections.
+/// The steps of the manual, and then an interruption of all connections.
 #[test]
 fn ca_is_rotated_while_the_nodes_run() {
     let Some(lab) = Lab::open() else { return };

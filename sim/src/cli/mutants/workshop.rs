@@ -23,6 +23,7 @@ const COPIED: &[&str] = &[
     "Cargo.lock",
     "README.md",
     "clippy.toml",
+    "docs",
     "src",
     "examples",
     "tests",

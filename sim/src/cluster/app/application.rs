@@ -8,7 +8,75 @@ use crate::cluster::app::ticket::Ticket;
 use crate::cluster::storage::block_device::Device;
 use crate::kit::linearizability::RegisterCall;
 
-/// A state machine and its workload. The [guide](crate::guide) has a complete example.
+/// A state machine and its workload.
+///
+/// # Example
+///
+/// This runs a counter for three seeds, and shrinks the scenario if a seed fails:
+///
+/// ```
+/// use bytes::Bytes;
+/// use rivven_cluster::id::LogIndex;
+/// use rivven_cluster::proto::rng::Stream;
+/// use rivven_cluster::state_machine::{RestoreError, StateMachine};
+/// use rivven_sim::scenario::{Scenario, WorldKind};
+/// use rivven_sim::cluster::search::shrink::shrink;
+/// use rivven_sim::workload::app::{Application, Call, Ticket};
+/// use rivven_sim::world::{self, Options, Report, pure};
+///
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
+///         self.0 += 1;
+///         self.snapshot()
+///     }
+///
+///     fn query(&self, _query: &[u8]) -> Bytes {
+///         self.snapshot()
+///     }
+///
+///     fn snapshot(&self) -> Bytes {
+///         Bytes::copy_from_slice(&self.0.to_le_bytes())
+///     }
+///
+///     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+///         let bytes = snapshot.try_into().map_err(|_| RestoreError("expected 8 bytes".to_owned()))?;
+///         self.0 = u64::from_le_bytes(bytes);
+///         Ok(())
+///     }
+/// }
+///
+/// #[derive(Clone)]
+/// struct Increments;
+///
+/// impl Application for Increments {
+///     type Machine = Counter;
+///     type Memory = ();
+///
+///     fn machine(&self) -> Counter {
+///         Counter(0)
+///     }
+///
+///     fn call(&self, _memory: &mut (), _ticket: Ticket, choices: &mut Stream) -> Call {
+///         if choices.chance(1, 2) { Call::Command("increment".into()) } else { Call::Query("value".into()) }
+///     }
+/// }
+///
+/// /// Runs a scenario. `contain` reports a panic as a violation, so that it can be shrunk too.
+/// fn run(scenario: &Scenario) -> Report {
+///     world::contain(|report| *report = pure::run(scenario.clone(), Increments, Options::default()))
+/// }
+///
+/// fn main() {
+///     for seed in 13..16 {
+///         let scenario = Scenario::draw(seed, WorldKind::Pure);
+///         if let Some(shrunk) = shrink(&scenario, 300, &run) {
+///             panic!("seed {seed}: {}\n{}", shrunk.violation, shrunk.scenario.to_text());
+///         }
+///     }
+/// }
+/// ```
 pub trait Application: Clone {
     /// The state machine that every node runs.
     type Machine: StateMachine;

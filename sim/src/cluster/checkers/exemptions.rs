@@ -1,7 +1,8 @@
 //! (Ours) Everything that the simulator excuses or avoids, each with its reason.
 //!
 //! A checker that stops, a fault that is spared and an operator who waits all hide bugs. So none may exist without a variant
-//! here. Its ground is a sentence of the manual, which a test looks up, or work that is still open and will remove it.
+//! here. Its ground is a quotation, which a test looks up. Only the guarantees, the limits and compatibility can end a
+//! promise. A weakness of the product or of the simulator is a known issue, and stays open until it is fixed.
 
 use std::fmt;
 
@@ -17,29 +18,38 @@ use crate::kit::faults::FaultKind;
 pub enum Ground {
     /// The promise ends there.
     Manual {
-        /// The page of the manual.
+        /// The page in `docs`: that of the guarantees, the limits or compatibility.
         page: &'static str,
         /// What it says.
         sentence: &'static str,
     },
-    /// The promise holds, and is not checked until this work is done.
+    /// The promise holds, and is not checked until the known issue with this title is fixed.
     Open(&'static str),
 }
 
 impl fmt::Display for Ground {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ground::Manual { page, .. } => write!(f, "see {page}.md"),
-            Ground::Open(work) => write!(f, "open: {work}"),
+            Ground::Manual { page, .. } => write!(f, "see docs/{page}.md"),
+            Ground::Open(issue) => write!(f, "open: {issue}"),
         }
     }
 }
 
-const OPERATIONS: Ground = Ground::Open("operations in the middle of other faults");
-const WIDER_RULES: Ground = Ground::Open("rules that also hold in this case");
+const OPERATIONS: Ground = Ground::Open("Most cluster operations are not simulated amid other faults");
+const WIDER_RULES: Ground = Ground::Open("Some invariants are suspended where the promise still holds");
+const SECOND_BOOTSTRAP: Ground = Ground::Open("Without `init`, only timing prevents a second bootstrap");
 
-const fn manual(page: &'static str, sentence: &'static str) -> Ground {
-    Ground::Manual { page, sentence }
+const fn guarantee(sentence: &'static str) -> Ground {
+    Ground::Manual { page: "guarantees", sentence }
+}
+
+const fn limit(sentence: &'static str) -> Ground {
+    Ground::Manual { page: "limits", sentence }
+}
+
+const fn compatibility(sentence: &'static str) -> Ground {
+    Ground::Manual { page: "reference/compatibility", sentence }
 }
 
 macro_rules! exemptions {
@@ -70,75 +80,71 @@ macro_rules! exemptions {
 // The names are keys in the JSON of saved sweeps, so they never change.
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
-        manual("limits", "The disk reverts to an older, consistent state, or loses the last batch within 20 ms of writing it."),
+        guarantee("A disk reverts to an older state unnoticed, or loses its last write within 20 ms of the sync."),
     ClonedHost "two processes share an ID, and most rules end"
-        manual("membership", "Two processes with the same ID and certificate usually result from a cloned host."),
+        guarantee("Two processes run with the same node ID, usually on a cloned host, and both vote."),
     LostWrites "writes beyond the log of a survivor may be lost"
-        manual("backups", "Writes that are not in the backup are lost."),
+        guarantee("lose the writes that the surviving node or the backup lacks"),
     SteadyClocks "clocks are steady under lease reads"
-        manual("limits", "Lease reads need clocks with bounded drift."),
+        guarantee("Lease reads need clocks with bounded drift."),
     WrongWallClock "a wall clock is wrong only briefly"
-        manual("limits", "Time-based retention needs correct wall clocks."),
+        guarantee("Time-based retention needs correct wall clocks."),
     OldFeatureLevel "nodes at an earlier feature level lack features"
-        manual("upgrading", "New features stay off until the cluster's *feature level* is raised"),
-    DeposedLeader "a node is ready by the word of a deposed leader"
-        manual("operating", "a leader failover does not make the other nodes unready"),
+        compatibility("New features stay off until the cluster's feature level is"),
+    DeposedLeader "a node is ready by the word of a deposed leader" WIDER_RULES,
     NoSpareReplica "an operator stops a node that a partition needs"
-        manual("operating", "add one, or accept the outage once `health` succeeds"),
+        guarantee("provided that the quorum and each partition can spare a node"),
     FounderMissing "a cluster cannot form beside a lasting fault"
-        manual("consensus", "**All founding nodes must be running** until the cluster has formed"),
+        limit("all initial members must be running until the cluster has formed"),
     StrandedNewcomer "a joining node knows only lost nodes"
-        manual("operating", "list at least one running member in the new node's `raft.peers`"),
+        limit("A joining node needs the address of a running member."),
     TooFewReplicas "a call fails whose topic lacks healthy replicas"
-        manual("partitions", "While the ISR has fewer than `min_in_sync` members, no record is committed."),
+        guarantee("While the ISR of a partition has fewer than `min_in_sync` members, no record is committed."),
     CutOffFromLeader "a call fails that needs a replica which the Raft leader cannot reach"
-        manual("partitions", "A node that has lost only its link to that leader is therefore fenced, too."),
-    LateHalt "a faulty leader halts late, and the others get time to recover"
-        manual("consensus", "The leader or the connection was lost."),
-    LostBeforeDiscovery "a client's only node fails before it has named the members" WIDER_RULES,
+        Ground::Open("A node that cannot reach the Raft leader loses its partitions"),
+    LateHalt "a faulty leader halts late, and the others get time to recover" WIDER_RULES,
+    LostBeforeDiscovery "a client's only node fails before it has named the members"
+        Ground::Open("A client is stranded if its only address fails before it has learned the members"),
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
-        manual("partitions", "With the other settings, it does not repeat a batch that may have been written, for example when the leader changes."),
+        guarantee("a leader change can lose a record or leave its outcome unknown"),
     SerialBatches "below level 5, a record times out behind others that wait for a slow follower"
-        manual("upgrading", "With a slow follower in the ISR, the commit times of its batches add up, and a record can exceed its timeout."),
+        compatibility("A producer has one batch of a partition in flight, so a slow follower can make records time out."),
     TopicDeleted "a call fails whose topic is deleted"
-        manual("partitions", "Deleting a topic fails the calls that wait for it."),
+        guarantee("fails a call whose topic is deleted"),
     AskedNodeIsDown "a call fails that asks a faulty or stopped node"
-        manual("operating", "no response within `--timeout`"),
+        guarantee("or that addresses one particular node which is down"),
     RemovedCaller "a call fails on the client of a removed node"
-        manual("embedding", "The client of a removed node is denied"),
+        guarantee("including the client of a removed node"),
     SessionsFull "a client gets no session"
-        manual("consensus", "A full table rejects new sessions."),
+        limit("A full session table rejects new sessions."),
     RecordsMayBeLost "records that the winner of an unclean election lacks are lost, and may be processed twice"
-        manual("partitions", "An *unclean election* chooses a replica that may lack committed records, and those records are lost."),
-    LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world"
-        manual("limits", "Below feature level 6, the lost nodes must stay away."),
-    SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule"
-        manual("limits", "Without a founding record, only timing prevents a second bootstrap."),
-    FounderWipedInCalm "a founder without a founding record is wiped only while all members run"
-        manual("limits", "Without a founding record, only timing prevents a second bootstrap."),
+        guarantee("An unclean election loses the records that the elected replica lacks."),
+    LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world" WIDER_RULES,
+    SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule" SECOND_BOOTSTRAP,
+    FounderWipedInCalm "a founder without a founding record is wiped only while all members run" SECOND_BOOTSTRAP,
     QuorumWiped "a run ends whose founder was wiped before two other nodes voted"
-        manual("troubleshooting", "If a majority of the voters is lost for good, the cluster does not recover by itself."),
+        guarantee("If a majority of the voters is lost for good, the cluster does not recover by itself."),
     MinorityDamaged "the world undoes damage that a start finds on a majority, or in the last copy"
-        manual("limits", "Votes, log entries or headers are lost or corrupted on a majority of the nodes before any of them is repaired."),
+        guarantee("Votes or log entries are lost or corrupted on a majority of the voters before any of them is repaired."),
     DamagedNodeExcused "a node with a damaged disk may quarantine its store, or refuse to start"
-        manual("damage", "Only damage that may affect its Raft state makes it"),
+        guarantee("A node whose damaged disk may have lost Raft state stays out of the cluster"),
     PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
-    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end" OPERATIONS,
+    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end"
+        Ground::Open("A wrong binary can save a snapshot in the directory of a new node"),
     SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
-        manual("state_on_disk", "A node whose database is empty or an incomplete copy cannot continue alone."),
+        limit("is empty or an incomplete copy cannot continue alone after a quorum loss"),
     SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
-        manual("state_on_disk", "For rows, that is an estimate: the receiver reads them once more, and assumes that additional rows take twice their size."),
+        Ground::Open("A node can refuse an on-disk state that would fit"),
     QuorumFetches "calls fail while a large state that the quorum awaits crosses a slow link"
-        manual("troubleshooting", "Nothing commits until a voter has fetched its state."),
+        guarantee("Commands and queries need a quorum of voters that run, reach each other and have their state."),
     UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
-        manual("access", "A write that was in flight can end with an unknown outcome."),
+        guarantee("It denies a client that has lost its access"),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
-        manual("access", "Each node checks other requests, open watches and waiting consumers against the policy at the end of its own log."),
-    ForgeryDropped "a node that has halted or restores a snapshot drops a forged message without counting it"
-        manual("limits", "A node drops messages that are malformed or contradict what it knows"),
+        Ground::Open("A node with a slow disk applies a policy change late"),
+    ForgeryDropped "a node that has halted or restores a snapshot drops a forged message without counting it" WIDER_RULES,
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
     UnevenClocks "timing is not judged after a clock has jumped or drifted" WIDER_RULES,
     LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,
@@ -147,7 +153,7 @@ exemptions! {
     EndsWhenServed "a run that is not on trial ends after two seconds of service" WIDER_RULES,
     PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
     OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
-        manual("upgrading", "Restricting a client ends the leases that it opened below level 5."),
+        compatibility("Restricting a client ends the leases that it opened below level 5."),
 }
 
 impl Exemption {
@@ -188,14 +194,24 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the manual is read")]
-    fn manual_has_each_sentence() {
+    fn each_exemption_quotes_a_guarantee_a_limit_compatibility_or_a_known_issue() {
         for exemption in Exemption::ALL {
-            let Ground::Manual { page, sentence } = exemption.ground() else { continue };
-            let path = format!("{}/../src/guide/{page}.md", env!("CARGO_MANIFEST_DIR"));
-            let text =
-                std::fs::read_to_string(path).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(text.contains(sentence), "{page}.md does not say: {sentence}");
+            let (page, quotation) = match exemption.ground() {
+                Ground::Manual {
+                    page: page @ ("guarantees" | "limits" | "reference/compatibility"),
+                    sentence,
+                } => (page, sentence.to_owned()),
+                Ground::Manual { page, .. } => panic!("{exemption:?}: {page}.md cannot excuse a seed"),
+                Ground::Open(title) => ("known-issues", format!("| **{title}")),
+            };
+            assert!(read(page).contains(&quotation), "{exemption:?}: {page}.md does not say: {quotation}");
         }
+    }
+
+    /// Returns a page of the manual as one line.
+    #[expect(clippy::disallowed_methods, reason = "the manual is read")]
+    fn read(page: &str) -> String {
+        let path = format!("{}/../docs/{page}.md", env!("CARGO_MANIFEST_DIR"));
+        std::fs::read_to_string(path).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 }

@@ -3,6 +3,24 @@
 //! The operation is generated from its own random stream, after the other faults. Faults that would make it impossible
 //! are removed, such as a wiped disk when only one node will remain, or a network partition while the founding node
 //! searches for its cluster.
+//!
+//! | Kind | What happens | Required behavior |
+//! |---|---|---|
+//! | `recovery` | All nodes but one are lost. That node is force-recovered, and new nodes join it. In the pure world, the lost nodes return. | It serves all data that it held, and the lost nodes stop. |
+//! | `restore` | A node is backed up, all nodes are lost, and the backup is restored. | It serves all data in the backup, and lost nodes that return stop. |
+//! | `founder-emptied` | The only founding node restarts with an empty disk and its original configuration. With a founding record, that happens at any time. | No second cluster forms. |
+//! | `founder-damaged` | The same, with a damaged disk. | The node rejoins its cluster. |
+//! | `split-brain` | The only founding node is cut off, loses its disk, and bootstraps a second cluster (pure world). | Once they meet, only one cluster accepts writes. |
+//! | `two-names` | Some nodes list a peer under a name other than its advertised one. | All nodes connect. |
+//! | `relocation` | All nodes stop and restart at new addresses. | All nodes connect. |
+//! | `joint-removal` | One membership change removes several voters, often including the leader. | The change succeeds. |
+//! | `clone` | A stopped host is copied, and both copies run (pure world). | No node panics. |
+//! | `reassignments` | Reassignments are continuously started, replaced and canceled. | Enough complete copies remain. |
+//! | `wall-clock` | Wall clocks are briefly wrong by minutes to years (pure world). | Retention deletes no record early. |
+//!
+//! After a recovery or a restore, the checkers continue from the committed entries and records that the surviving node
+//! held. They do not require any other data to survive. Locks, transactions, watches and registers are judged on both
+//! branches of the log.
 
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;

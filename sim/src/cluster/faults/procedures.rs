@@ -3,6 +3,23 @@
 //!
 //! A procedure starts at the beginning of its window, or when the one before it is done, and takes as long as the cluster
 //! needs. The run continues until all of them are done.
+//!
+//! A simulated operator follows the procedures of the operations manual. It sees only what the commands of the manual
+//! show, and takes each step as soon as the documented signal appears. Half of the procedures start during the other
+//! faults. A host that joins with a token gets a new node ID, and may reuse the address of a member.
+//!
+//! | Kind | What happens |
+//! |---|---|
+//! | `rolling-restart` | Each node is shut down gracefully as soon as `rivven-cluster health --can-stop` allows it, and started again. A client that was given only that node must find the others. |
+//! | `rolling-upgrade` | Each node is restarted with the new library and application, and the feature level is raised. |
+//! | `volume-replacement` | One or two hosts lose their volumes, one after the other, and join again. Sometimes the new node is lost, too, or the old one has the only copy of a partition. |
+//! | `scale-up` | A new host joins, and the partitions are rebalanced. Its token must not admit another node. Sometimes an earlier join is cancelled first. |
+//! | `scale-down` | A node is drained and removed. |
+//! | `decay` | Records, the headers of their writes and snapshots are damaged on several running nodes, and at the end the snapshots of all. Each record stays intact on one node, or on two if another fault can remove a copy. Damage is undone in two cases: a reassignment has removed the last intact copy, or a node cannot start because it has not replaced a damaged snapshot or header yet. |
+//! | `disk-fills` | The disks of several nodes fill up with records, and retention must make room. |
+//! | `unreadable-state` | For a while, the application cannot decode its own snapshots. No node may save one. |
+//! | `divergence` | The state machine of one node returns wrong results, or silently changes a large state. Some node must report it. |
+//! | `ailment` | All disks are slow. In a lasting run, one node instead has a hung disk, NAT, a closed gossip port or a stale DNS record, or gets no entries. |
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{to_u64, to_usize};

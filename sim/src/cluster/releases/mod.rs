@@ -6,6 +6,10 @@
 //! that both understand each other's messages.
 //!
 //! The disk of such a node has no faults while its process runs, because a published release cannot be fixed.
+//!
+//! Three known differences are no violations. Release 0.1.0 calls a transaction malformed, where later ones reject it
+//! for the feature level. Releases before 0.1.3 serve a removed node. Releases before 0.1.4 report the end of a
+//! partition before they know it.
 
 pub(crate) mod protocol;
 

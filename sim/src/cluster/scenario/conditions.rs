@@ -2,6 +2,15 @@
 //!
 //! Production limits are far beyond what a run of some seconds reaches. Each run therefore lowers a random subset of
 //! them, both settings and [knobs](rivven_cluster::knobs), often to a handful.
+//!
+//! | Condition | Range |
+//! |---|---|
+//! | Input batches | A node is descheduled for up to 30 ms after one step in eight, and for longer while it has entries to apply. It then gets up to 1,024 inputs before it is drained, as in the driver. |
+//! | Bandwidth | Links carry 2, 10 or 100 Mbit/s, or have no limit. Each has the four prioritized send queues of the QUIC transport. |
+//! | Stalled streams | While the network has a fault, one command in sixteen is overtaken for up to 500 ms, and as many lose their answers. |
+//! | Sync latency | Slow syncs take up to 900 ms, besides the fault `slow-sync`. |
+//! | State on disk | In about one run in four, the ledger keeps its state in redb, with a journal of 0 bytes to 1 GiB. It is copied as rows or as a file. Its disk has a capacity, which clients fill in some runs. `sweep --on-disk` skips all other seeds. |
+//! | Rest | The Raft log or the partitions get no traffic for a while, and the other continues. |
 
 use serde::{Deserialize, Serialize};
 

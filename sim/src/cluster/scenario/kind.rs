@@ -2,7 +2,23 @@
 //!
 //! Many short runs are the fastest way to find a bug that needs only a few events. Other bugs need sustained load, a
 //! cluster operation, redb, or an unusually large cluster. Those runs cost more, so they get fewer seeds. The seed
-//! determines the kind. The [guide](crate::guide#kinds-of-runs) lists the kinds.
+//! determines the kind.
+//!
+//! | Kind | Description | Per 1,000 pure seeds | Per 1,000 turmoil seeds |
+//! |---|---|---|---|
+//! | short | about 8 s of faults; one in eight then idles for 17 s, and restarts all nodes | 301 | 300 |
+//! | lasting | a short run after which a minority stays slow, full, hung, replaying, cut off or down, often as the leader | 275 | 110 |
+//! | graceful | a rolling restart, an upgrade or a change of size, and some leadership transfers, without any fault | 110 | 110 |
+//! | long | about 41 s of faults, and recovery phases of full length | 20 | 60 |
+//! | operation | a long run with a cluster operation | 85 | 120 |
+//! | maintenance | a short run with one kind of maintenance | 130 | 170 |
+//! | everything | a short run with all workloads, constant reassignments and three kinds of maintenance | 25 | 50 |
+//! | redb | a short run on redb | 50 | 80 |
+//! | large | 20 to 30 nodes, 1,500 to 3,000 partitions, or 100,000 to 300,000 log entries | 4 | 0 |
+//!
+//! A pure sweep of 800 seeds or more fails unless each pair of features has met in some run.
+//!
+//! In the pure world, seeds below 4 are always long.
 
 use super::WorldKind;
 

@@ -3,6 +3,24 @@
 //! Seeds are independent, so shard i of n runs the seeds that are congruent to i modulo n. Each shard saves its result
 //! to a file, and [`merge`] combines the files. It fails if a shard is missing, is duplicated, was stopped early, or
 //! comes from another build, because the totals would hide such a mistake.
+//!
+//! `rivven-sim` looks up its commit at run time, in the source tree from which it was built. A host without that tree
+//! reports an unknown commit, so do not mix hosts with and without it, and do not change the tree during a sweep.
+//!
+//! For a long sweep, build with `cargo build --profile dist -p rivven-sim`. The build is slower, but the binary in
+//! `target/dist` uses link-time optimization and needs less CPU time per seed.
+//!
+//! With GNU parallel, and one SSH host per line in the file `hosts`:
+//!
+//! ```sh
+//! cargo build --release --bin rivven-sim && cp target/release/rivven-sim .
+//! parallel --sshloginfile hosts --jobs 1 --basefile rivven-sim --return shard-{}.json --cleanup \
+//!   './rivven-sim sweep --seeds 1000000 --shard {}/64 --save shard-{}.json || [ $? -eq 1 ]' ::: $(seq 64)
+//! ./rivven-sim merge shard-*.json
+//! ```
+//!
+//! On Kubernetes, use an indexed Job with a shared volume. Its `JOB_COMPLETION_INDEX` counts from 0, and shards count
+//! from 1.
 
 use core::time::Duration;
 

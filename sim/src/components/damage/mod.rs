@@ -7,8 +7,8 @@
 //!                 └─► backup ─► damage or forgery ─► restore, also into a used directory
 //! ```
 //!
-//! The rules are those of the guides to disk damage and backups. A store returns exactly what was written or an error, and an
-//! error needs damage that is severe enough to explain it.
+//! The rules are those of the manual on disk damage and backups. A store returns exactly what was written or an error,
+//! and an error needs damage that is severe enough to explain it.
 
 mod backups;
 mod crashes;

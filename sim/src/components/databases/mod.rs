@@ -1,4 +1,6 @@
-//! Simulates three nodes with a [state on disk](rivven_cluster::guide::state_on_disk), whose transfers take many pieces.
+//! Simulates three nodes with a state on disk, whose transfers take many pieces.
+//!
+//! See `docs/develop/on-disk-state.md`.
 //!
 //! Transfers meet power losses, scarce space, damaged files, lost or stale pieces, upgrades and slow readers. At any moment,
 //! an operator may try a forced recovery, a restore or an import on a copy of a host.

@@ -1,4 +1,4 @@
-//! Situations in which many members start, fail or change at once, each checked against the promise of the guide.
+//! Situations in which many members start, fail or change at once, each checked against the promise of the manual.
 //!
 //! Each function plays one seed, and returns the broken promise, if any.
 

@@ -4,6 +4,16 @@
 //! promises, and reports where it is not met. [`chaos`] searches for an order of events that breaks a small cluster.
 //! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
 //! `solo` gives one member drawn settings, invalid messages and floods.
+//!
+//! - `--members N` measures load, failure detection, dissemination, joining, merging and churn, and compares the
+//!   results with theory. `--long` adds hours of simulated packet loss and the experiment from the Lifeguard paper.
+//! - `--seeds SEEDS` checks every step of a few members under crashes, restarts without state, pauses, network
+//!   partitions, loss, departures, swapped addresses and corrupted datagrams. One seed in eight clones a host. Another
+//!   one in eight splits dozens of members into halves: a short split must not get any member declared dead, and after
+//!   a long split the halves must merge again.
+//!
+//! A quarter of the seeds also give one member drawn settings, invalid messages and floods. It must drop exactly the
+//! invalid datagrams, and keep its limits.
 
 pub mod chaos;
 pub mod fleet;

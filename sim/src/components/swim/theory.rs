@@ -170,7 +170,7 @@ pub fn suspicion_longest(members: usize) -> Duration {
     Duration::from_secs_f64(24.0 * float(to_u64(members)).log10().max(1.0))
 }
 
-/// Returns the time within which the guide promises that all survivors detect a mass failure.
+/// Returns the time within which the manual promises that all survivors detect a mass failure.
 #[must_use]
 pub fn mass_failure_limit(members: usize) -> Duration {
     suspicion_longest(members) + Duration::from_secs(15 + to_u64(members) / 64)

@@ -17,8 +17,8 @@
 //! faults have ended, and the protocol has time to recover. In the third, every new request must be answered before the
 //! run ends.
 //!
-//! [`main`] gives your protocol a command line. The [tutorial](crate::guide::protocol) shows every step, from an empty
-//! crate to a minimal failing scenario.
+//! [`main`] gives your protocol a command line. `docs/test/protocol.md` shows every step, from an empty crate to a
+//! minimal failing scenario.
 //!
 //! # What the engine guarantees
 //!

@@ -20,10 +20,24 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 
 /// A deterministic state machine whose state is in a transactional database, such as redb, SQLite or RocksDB.
 ///
-/// Pass it to [`Stored::open`](super::Stored::open). [The guide](crate::guide::state_on_disk) has a complete example.
+/// Pass it to [`Stored::open`](super::Stored::open). See `docs/develop/on-disk-state.md`.
 ///
 /// The database holds two things. The *rows* are your state, in any schema. The *journal* is a table from `u64` to
 /// bytes, in which the node records its progress. You only store it. Its numbers fit into an `i64`.
+///
+/// The node ends a transaction after about 1 MiB of commands, before a query, or after a second. It asks for a sync at
+/// least every 64 MiB, and before it compacts its log.
+///
+/// # Notes on engines
+///
+/// - **SQL.** One transaction has the commands of many clients. Give each command a savepoint, refuse `ROLLBACK` in any
+///   form, and use no deferred constraints, which would fail in `commit`. Refuse the clock and `random()` in commands.
+///   Run the same version of the engine on all nodes. Do not let SQLite checkpoint when it closes, which is unsafe
+///   after a failed sync.
+/// - **redb.** Enable `set_quick_repair` on each synced commit, or a restart after a crash reads the whole file.
+/// - **RocksDB.** A view must own its snapshot, for example beside an `Arc` of the database. To `clear` without a range
+///   deletion, prefix all keys with a generation, raise it in the transaction, and delete the old range afterwards. No
+///   test covers this engine.
 ///
 /// # Contract
 ///
@@ -105,9 +119,9 @@ pub trait Database: Send + 'static {
 
     /// Returns the bytes that the engine's files occupy on the disk, but that it would reuse before it lets them grow.
     ///
-    /// If its files do not shrink, this is how a deletion ends a [full disk](crate::guide::state_on_disk#disk-space). A node
-    /// asks only while space is short, at least once a second, and no transaction is open. So this is also the place to release
-    /// space, such as a write-ahead log that readers have retained. The default is 0.
+    /// If its files do not shrink, this is how a deletion ends a full disk. A node asks only while space is short, at
+    /// least once a second, and no transaction is open. So this is also the place to release space, such as a
+    /// write-ahead log that readers have retained. The default is 0. See `docs/develop/on-disk-state.md#disk-space`.
     ///
     /// Do not count free pages if the engine may fill the holes of a sparse file first, as redb does. The disk could then run
     /// out of space while the node still reports room.
@@ -266,8 +280,8 @@ impl<'a> ReceivedFile<'a> {
 
 /// Tells a query when to stop. The default never passes.
 ///
-/// It passes after the [timeout](super::Stored::query_timeout), when the query [retains](crate::guide::state_on_disk#readers)
-/// too much, and when the node replaces or closes its database.
+/// It passes after the [timeout](super::Stored::query_timeout), when the query retains too much, and when the node
+/// replaces or closes its database. See `docs/develop/on-disk-state.md#disk-space`.
 #[derive(Clone, Debug, Default)]
 pub struct Deadline(Arc<AtomicBool>);
 

@@ -89,8 +89,8 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 
 /// The [`StateMachine`] for a state that lives in a [`Database`], and may be larger than memory.
 ///
-/// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A driver
-/// of `Node` must call [`Node::offload`](crate::node::Node::offload). See [the guide](crate::guide::state_on_disk).
+/// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A
+/// driver of `Node` must call [`Node::offload`](crate::node::Node::offload). See `docs/develop/on-disk-state.md`.
 pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
@@ -113,9 +113,10 @@ impl Stored {
 
     /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
     ///
-    /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A restore loads
-    /// the backup into it. `import` then gets the database after `initialize` and `raised`, that state machine and the active
-    /// version, and writes the state in the open transaction. See [the guide](crate::guide::state_on_disk#move-a-state-from-memory).
+    /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
+    /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
+    /// machine and the active version, and writes the state in the open transaction. See
+    /// `docs/develop/on-disk-state.md#move-a-state-from-memory`.
     ///
     /// # Errors
     ///
@@ -132,9 +133,20 @@ impl Stored {
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
     ///
-    /// A node that has missed less gets only the commands, and otherwise a copy of all rows. The journal is longer while a
-    /// restart or a transfer needs it, and shorter while disk space is. This is also the allowance of a
-    /// [reader](crate::guide::state_on_disk#readers).
+    /// A node that has missed less gets only the commands, and otherwise a copy of all rows. The journal is longer
+    /// while a restart or a transfer needs it, and shorter while disk space is.
+    ///
+    /// A query, a transfer, a backup and the comparison of replicas each keep a view open. Such a reader may retain
+    /// this many bytes, but at least 16 MiB, plus what it has read, up to the size of the state. When clients have
+    /// written more than that since it began, the node drops the reader, and emits `ReaderDropped`. It also does so
+    /// when the disk has lost half of its free space beyond two reserves, because a checkpoint may need the other half.
+    ///
+    /// A dropped transfer starts again, and a backup fails. The deadline of a query passes then, or after 60 s
+    /// (`Stored::query_timeout`). A query that ignores it keeps its view. `status` and `rivven_database_retained_bytes`
+    /// show what the oldest reader retains.
+    ///
+    /// After a snapshot, the journal shrinks gradually: by up to 256 records or about 4 MiB with each commit, and once
+    /// a second when idle.
     #[must_use]
     pub fn journal_bytes(self, bytes: u64) -> Stored {
         self.handle.lock().journal_bytes = bytes;
@@ -144,13 +156,23 @@ impl Stored {
     /// Limits the rate at which this node fetches a state, in bytes per second. The default is 100 MiB/s.
     ///
     /// It must exceed the rate at which commands are written, or the node never catches up.
+    ///
+    /// A transfer sends one checksummed piece of 1 MiB at a time. It resumes after a lost connection, a restart of the
+    /// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
+    /// request for two minutes, or drops it.
+    ///
+    /// A copy arrives beside the database. Without room for both, the receiver deletes its old state first, or reports
+    /// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not
+    /// moved, and new topics do not use the node.
     #[must_use]
     pub fn transfer_rate(self, bytes_per_second: u64) -> Stored {
         self.handle.lock().transfer_rate = bytes_per_second;
         self
     }
 
-    /// Sets the free space below which the [disk counts as full](crate::guide::state_on_disk#disk-space). The default is 64 MiB.
+    /// Sets the free space below which the disk counts as full. The default is 64 MiB.
+    ///
+    /// See `docs/develop/on-disk-state.md#disk-space`.
     ///
     /// The node assumes that a command writes at most 1/64 of it, besides four times its own length. Raise it if short commands
     /// write more, as a bulk `UPDATE` does. A deletion that runs alone may write a quarter of it.

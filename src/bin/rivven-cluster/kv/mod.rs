@@ -35,13 +35,8 @@ pub const ABSENT: u8 = 3;
 /// Pause before `watch` tries again after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 
-const HELP: &str = "\
-The first `delete`, `watch` or `txn` raises the cluster's feature level to 3 if all nodes support it.
-After that, you cannot roll back to 0.1.0.";
-
 /// Read, write and watch keys in the key-value store.
 #[derive(clap::Args)]
-#[command(after_help = HELP)]
 pub struct Options {
     #[command(subcommand)]
     action: Action,

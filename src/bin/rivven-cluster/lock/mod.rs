@@ -76,10 +76,7 @@ Exit codes: that of the command, 128 + N after signal N, or
   124  the lease was lost, so the command and its descendants were killed
   125  the command was not started; standard error has the reason
   126  the command cannot be executed
-  127  the command was not found
-
-The first lock raises the cluster's feature level to 3 if all nodes support it.
-After that, you cannot roll back to 0.1.0.";
+  127  the command was not found";
 
 /// Run a command while holding a distributed lock.
 #[derive(clap::Args)]

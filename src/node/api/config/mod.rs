@@ -256,7 +256,7 @@ pub struct Limits {
     pub address_cache_time: Duration,
     /// Whether the node serves linearizable reads under a leader lease, without contacting a quorum.
     ///
-    /// Leases rely on bounded clock drift, as [the guide](crate::guide::consensus) describes. If that assumption is
+    /// Leases rely on bounded clock drift, as `docs/guarantees.md#assumptions` describes. If that assumption is
     /// violated, a read may miss an acknowledged write.
     pub lease_reads: bool,
     /// The highest feature level that the node supports, at most [`FEATURE_LEVEL`].

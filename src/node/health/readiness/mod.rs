@@ -18,6 +18,20 @@
 //! up has the current membership and metadata, and reads the other conditions from them.
 //!
 //! Leaders of all releases answer a probe. One of this release needs no read round for that, because no read depends on it.
+//!
+//! # The conditions
+//!
+//! | A ready node | Details |
+//! |---|---|
+//! | has caught up with the leader | It asks for the leader's commit index every second, and has applied that index within 2 s. |
+//! | is in service | It is not shutting down, its disk completes writes, and it has not diverged. |
+//! | has its intended role | It is a voter, unless it was configured as a learner or demoted. |
+//! | is in sync | It is in the ISR of each of its partitions that has a leader, except partitions that a reassignment is still moving to it. |
+//! | has replaced its predecessor | If it replaces a lost disk, the former member has lost its vote and its replicas have moved, except those of leaderless partitions. |
+//! | is not waiting for re-replication | After a member is removed, the remaining member with the highest ID is unready until the removed member's replicas have been recreated, if any node can take them. The others stay ready. |
+//!
+//! While a quorum exists, one failed node normally leaves the others ready. The exception is a node that is waiting for
+//! a former member's replicas to move: it stays unready while another node that hosts those partitions is down.
 
 use core::time::Duration;
 

@@ -21,6 +21,15 @@
 //! The node knows only the ID of a sender. While a member and a foreign node share one, it accepts the messages of both, and
 //! the transport has to tell them apart: see [`Transport::set_lineage`](crate::driver::Transport::set_lineage).
 //! It dials such a foreign node only if their founders differ, and only while it does not reach the member.
+//!
+//! # How the generations meet
+//!
+//! The survivor of a recovery or a restore dials the former members for 30 days. A superseded node tells the other
+//! members, and does not start again, unless its disk fails to record that.
+//!
+//! Commands read the lineage from `node.lineage`, which the node writes within a second of learning it. From then on,
+//! `access issue` writes it into a client's file. Such commands and clients refuse a node with another ID or an earlier
+//! generation. `Client::expect_lineage` does the same for any other client.
 
 use core::time::Duration;
 use std::collections::BTreeSet;

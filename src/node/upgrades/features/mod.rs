@@ -1,6 +1,6 @@
 //! Feature levels, which let nodes of different releases work together during a rolling upgrade.
 //!
-//! [The guide](crate::guide::upgrading) lists the features of each level. Describe a new level there.
+//! `partition/metadata/feature_level.rs` lists the features of each level. Describe a new level there.
 //!
 //! ```text
 //!  all nodes are upgraded ─► an operator raises the level ─► in the log ─► new features are used

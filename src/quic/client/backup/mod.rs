@@ -6,6 +6,19 @@
 //!
 //! The end of each partition is determined after the state was pinned. So every position that the state mentions, such as that of
 //! a consumer group, refers to records in the backup.
+//!
+//! | During the backup | Result |
+//! |---|---|
+//! | A leader changes, or the log is compacted. | The backup continues. |
+//! | The node that supplies the state fails before it has sent all of it. | A backup to a file starts over, twice at most. A backup to a stream fails. |
+//! | Retention deletes records before they are copied. | That partition begins at its new start. |
+//! | A topic is deleted before it is copied. | The command says so, and a restored cluster does not have the topic. |
+//! | A leader's copy of some records is damaged. | They are read from a follower. |
+//! | A partition has no leader, or cannot commit its last records, for `--timeout` (30 s). | The backup fails, unless you accept gaps. |
+//!
+//! A node keeps the snapshot and the log entries that a backup is reading, even if it compacts its log meanwhile. That
+//! can take as much memory again as its snapshot and log, but only while the state is sent. A node serves four backups
+//! at a time, and abandons one whose client has not read for two minutes.
 
 mod log_copy;
 mod records;
@@ -60,9 +73,9 @@ impl From<io::Error> for OnlineBackupError {
 impl Client {
     /// Backs up the cluster to a new file, which gets its name only when it is complete and durable.
     ///
-    /// The [backup](crate::guide::backups) has every command and every record that was acknowledged before this call, unless the
-    /// cluster has deleted it since. It needs an operator's certificate and a quorum. The client's timeout applies to each request,
-    /// and to the time for which a partition may be unavailable.
+    /// The backup has every command and every record that was acknowledged before this call, unless the cluster has
+    /// deleted it since. It needs an operator's certificate and a quorum. The client's timeout applies to each request,
+    /// and to the time for which a partition may be unavailable. See `docs/operate/backup.md`.
     ///
     /// # Errors
     ///

@@ -149,6 +149,9 @@ impl Consumer {
     /// If the consumer has a position, the offset refers to the log that it has read. The call validates the position like
     /// [`Consumer::next`], and deletes nothing in a log that has diverged from it, in a recreated topic or in another cluster.
     ///
+    /// The leader deletes its own copy of the committed records in any case, so a deletion can free a full disk that
+    /// keeps a follower out of the ISR.
+    ///
     /// # Errors
     ///
     /// Returns [`PartitionRequestError::OutOfRange`] if `offset` is beyond the high watermark. Otherwise fails like

@@ -122,6 +122,17 @@ impl From<Unanswered> for ConsumeFailure {
 /// recreated, the cluster is another one, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
 /// [`skip_to_valid`](Self::skip_to_valid) to continue.
 ///
+/// # Undetected divergence
+///
+/// A consumer compares logs by the last eight leader epochs that it has read. It cannot detect a divergence in these
+/// cases:
+///
+/// - The log starts at or after its position, so that no record is left to compare.
+/// - `restore` removed its partition, and `topic extend` added it again.
+/// - The position comes from a different cluster, and was created below feature level 5, without a cluster ID.
+/// - A group's position was restored together with the log, its members have restarted, and they supply no position of
+///   their own.
+///
 /// # Examples
 ///
 /// ```

@@ -132,8 +132,8 @@ pub enum GroupEvent {
 /// # Commits
 ///
 /// Delivery is at least once by default. Calling [`next`](Self::next) marks the records of the previous call as
-/// processed. The member commits processed records periodically, and before a partition is revoked. The guide describes
-/// how to get [at-most-once and exactly-once processing](crate::guide::partitions#delivery-guarantees).
+/// processed. The member commits processed records periodically, and before a partition is revoked.
+/// `docs/develop/consumer-groups.md#delivery-guarantees` describes how to get at-most-once and exactly-once processing.
 ///
 /// To stop, call [`finish`](Self::finish) and then [`close`](Self::close). A member that is dropped leaves without a
 /// final commit, so the next owners receive its uncommitted records again. When its client

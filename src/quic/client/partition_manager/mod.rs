@@ -171,8 +171,12 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 ///
 /// Open one manager per process, and share it in an `Arc` with each [`Producer`](crate::Producer),
 /// [`Consumer`](crate::Consumer) and [`GroupConsumer`](crate::GroupConsumer). All nodes of the cluster must have
-/// [partitioning](crate::RaftConfig::partitioning) enabled. The guide explains
-/// [replication, failover and rebalancing](crate::guide::partitions).
+/// [partitioning](crate::RaftConfig::partitioning) enabled. `docs/internals/replication.md` explains replication,
+/// failover and rebalancing.
+///
+/// A manager holds up to 32 MiB of records that the application has not taken, for any number of partitions. Each
+/// consumer or group member can exceed that by one read, of up to 1 MiB before decoding. A producer holds the records
+/// that you have sent until they have an outcome, and copies only those in its window.
 ///
 /// # Examples
 ///

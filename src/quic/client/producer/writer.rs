@@ -13,6 +13,8 @@
 //!
 //! A partial batch joins that pipeline once it has lingered for too long. With a slow follower, its records could otherwise wait
 //! for three commits in a row: the batch that was in flight, the full batches that formed behind it, and their own.
+//!
+//! Up to 32 batches are in flight. A partial batch lingers for a quarter of its timeout, and for at least 1 s.
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -1,6 +1,11 @@
 //! The built-in application, which `sweep`, `hunt` and `mutants` run: the key-value store next to a typed [`ledger`].
 //!
 //! The [`Program`] of a scenario selects its releases.
+//!
+//! The ledger has two versions with different snapshot formats, timers, long queries, a cache of its process and a
+//! query that panics. A run has the second version, an upgrade from the first one or from the plain store, or the plain
+//! store alone. In half of the seeds, the state machine runs off the node's task, and the node continues while a call
+//! is in progress.
 
 mod binary;
 mod on_disk;

@@ -1,4 +1,4 @@
-//! Renews certificates and replaces their authority while nodes and clients work, as the guide describes for operators.
+//! Renews certificates and replaces their authority while nodes and clients work, as the manual describes for operators.
 //!
 //! A paused process misses its renewals, and its certificate can expire.
 

@@ -1,0 +1,5 @@
+//! Checks the manual against the product.
+
+mod errors;
+mod links;
+mod names;

@@ -1,0 +1,31 @@
+//! Runs the quick start of the manual.
+
+use std::path::Path;
+use std::process::Command;
+
+#[test]
+fn quick_start_prints_what_the_manual_shows() {
+    // The ports are fixed, so each test process takes a loopback address of its own.
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let host = format!("127.{}.{middle}.{low}", high | 128);
+    let page = include_str!("../../docs/quick-start.md").replace("127.0.0.1", &host);
+    let last_block = |fence: &str| page.rsplit_once(fence).unwrap().1.split_once("```").unwrap().0;
+    let directory = Path::new(env!("CARGO_BIN_EXE_rivven-cluster")).parent().unwrap();
+    let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
+
+    let output = Command::new("bash").args(["-c", last_block("```sh")]).env("PATH", path).output().unwrap();
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    assert_eq!(
+        stable_words(&String::from_utf8_lossy(&output.stdout)),
+        stable_words(last_block("```text")),
+        "{errors}"
+    );
+}
+
+/// Leaves out the log index, and which of the voters leads.
+fn stable_words(text: &str) -> Vec<&str> {
+    let words = text.split_whitespace().filter(|word| word.parse::<u64>().is_err());
+    words.map(|word| if word == "leader" { "voter" } else { word }).collect()
+}
