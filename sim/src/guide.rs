@@ -1,4 +1,4 @@
-//! Complete [examples](self::examples), and pointers to the manual, which begins at `docs/README.md` in the repository.
+//! Complete [examples], and pointers to the manual, which begins at `docs/README.md` in the repository.
 
 /// See `docs/test/application.md`.
 pub mod application {}

@@ -25,7 +25,8 @@ use rivven_sim::components::{
 ///
 /// Without a command, it runs seeds 1 to 100 in the pure world.
 ///
-/// Exit codes: 0 no violation, 1 a violation or a coverage gap, 2 invalid usage or another error.
+/// Exit codes: 0 no violation, 1 a violation or a coverage gap, 2 invalid usage or another error. `report` and
+/// `inevitable` exit with 0 even after a violation.
 #[derive(Parser)]
 #[command(name = "rivven-sim", version)]
 struct Arguments {

@@ -146,9 +146,9 @@ impl ClientError {
     /// | a held lock | Its guard reports it as lost, and `lock` stops its command. A holder that may still read the lock keeps it, but cannot release it. | A lost lock stays lost. |
     /// | a dropped guard or lease | Its release is retried until the session expires. | It is released. |
     ///
-    /// A change that leaves a client the permissions that it uses does not disturb it. Handshakes with an unknown CA
-    /// count against a limit for each host, so stop or renew such clients: more than ten delay new connections of the
-    /// others there.
+    /// A change that leaves a client the permissions that it uses does not disturb it. An idle watch learns of a change
+    /// within 5 s. Handshakes with an unknown CA count against a limit for each host, so stop or renew such clients:
+    /// more than ten delay new connections of the others there.
     #[must_use]
     pub fn denial(&self) -> Option<DenialKind> {
         if let ClientError::Rejected(Rejection::Denied(reason)) = self {

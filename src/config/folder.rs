@@ -37,6 +37,21 @@ const LOCK_ATTEMPTS: (u32, Duration) = (40, Duration::from_millis(50));
 ///
 /// This is the library form of `rivven-cluster init` and `join`. Its methods do blocking file IO on the calling thread,
 /// so call them before the node starts.
+///
+/// | Path | Created by | Content |
+/// |---|---|---|
+/// | `node.yaml` | `init`, `join` | the configuration of the node |
+/// | `ca.pem` | `init`, `join` | the certificate of the cluster's certificate authority (CA) |
+/// | `node.pem`, `node.key` | `init`, `join` | the certificate and private key of the node |
+/// | `data/` | `init`, `join` | the Raft log, snapshots and partitions |
+/// | `enrolled`, `lock` | `init`, `join` | a marker that these commands created the directory, and a lock file |
+/// | `node.members` | `run` | the addresses of the members, for commands; you can delete it |
+/// | `node.lineage` | `run`, `recover`, `restore` | the cluster ID and generation that commands expect; you can delete it |
+/// | `former-ID/`, `data/removed-ID/` | `join` | the key, files and data of a node that was replaced; delete them when you no longer need them |
+/// | `hold` | you | While this file exists, `run` waits instead of starting the node. |
+/// | `authority/` | `init` | the CA with its private key, which signs the certificates of joining nodes |
+/// | `operator.pem`, `operator.key` | `init` | the certificate and key for administrative commands |
+/// | `client.pem`, `client.key` | `init` | the certificate and key for client applications |
 #[derive(Clone, Debug)]
 pub struct NodeFolder {
     path: PathBuf,

@@ -12,15 +12,8 @@
 //!
 //! The directory is locked only while files are written. A private key is never overwritten without a copy.
 //!
-//! A repeated join asks the cluster about the node in the directory, and never overwrites a private key without keeping
-//! a copy.
-//!
-//! | The directory holds | Result |
-//! |---|---|
-//! | an interrupted join, or a node that has not started yet | The same node joins, with the options that you pass now. This takes no further use of the token. |
-//! | a member | Nothing changes. If you pass another address, rack or role, the error says how to change it. If no member answers, `join` says so and succeeds, so that a script can start a stopped cluster. |
-//! | a member that has lost its data | A new node replaces it. |
-//! | a removed node, one whose join was cancelled, or one that was restored on another host | A new node joins. |
+//! A repeated join takes no further use of the token. In a member's directory, it succeeds even if no member answers, so
+//! that a script can start a stopped cluster.
 //!
 //! `join` rejects a directory that does not trust the CA of the token. Such a directory belongs to a different cluster,
 //! even if that cluster has the same name, for example after a second `init`.

@@ -134,7 +134,8 @@ impl NodeFile {
     /// Prevents this node from starting until a restore succeeds, unless it has data. Returns whether it did.
     ///
     /// The node would otherwise bootstrap an empty cluster after a failed restore. The methods that restore call this first. Call
-    /// it yourself before a step of your own that can fail, such as downloading the backup or [`Backup::read`].
+    /// it yourself before a step of your own that can fail, such as downloading the backup or [`Backup::read`]. If you
+    /// [abandon](Self::abandon_restore) the restore of a state on disk, delete its database, too.
     ///
     /// # Errors
     ///

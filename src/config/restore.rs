@@ -3,9 +3,9 @@
 //! In an empty directory, the configuration file appears last, so a process that waits for it starts on complete data. Until then
 //! it has another name, which tells a repeated restore that no node has used the data.
 //!
-//! The node has the ID of the node that supplied the backup. If the backup has revoked `operator`, the new operator is
-//! named `restored-1.operator`. The node trusts the CAs in its earlier `ca.pem`, or else those in the copy of the CA,
-//! which must therefore have the root beside an intermediate CA.
+//! The restored node has the ID of the node that supplied the backup. If the backup has revoked `operator`, the new
+//! operator is named `restored-1.operator`. The node trusts the CAs in its earlier `ca.pem`, or else those in the copy
+//! of the CA, which must therefore have the root beside an intermediate CA.
 //!
 //! # After a failed restore
 //!
@@ -16,9 +16,6 @@
 //! | The directory has neither a node nor a CA, and `--authority` is missing. | It has no `restore.begun`, so that you can run `init`. |
 //! | You decline, or end the command before you have confirmed, or the command line is invalid. | It is unchanged. |
 //! | The data directory cannot be created or written at all. | It has no `restore.begun`. Keep the node stopped until a restore succeeds. |
-//!
-//! In a program, call `NodeFile::begin_restore`, or that method of `NodeFolder`, before you fetch or open the backup,
-//! and `NodeFile::abandon_restore` to abandon the restore. With a state on disk, delete the database, too.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;

@@ -1,6 +1,6 @@
 //! Looks for running nodes before a recovery or a restore, which would stop their cluster or send it commands.
 //!
-//! It cannot find a first node that ran alone and without partitions, because its backup has no address.
+//! The search cannot find a first node that ran alone and without partitions, because its backup has no address.
 
 use core::time::Duration;
 

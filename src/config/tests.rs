@@ -287,7 +287,7 @@ fn utf16_byte_order_marks_and_crlf_are_accepted() {
     assert!(no_break.to_string().contains("no-break space"), "{no_break}");
 }
 
-/// Returns the key and the default of each table row in the configuration chapter of the manual.
+/// Returns the key and the default of each table row in the configuration page of the manual.
 fn rows_in_the_manual() -> impl Iterator<Item = (&'static str, &'static str)> {
     include_str!("../../docs/reference/configuration.md").lines().filter_map(|line| {
         let (key, cells) = line.strip_prefix("| `")?.split_once("` | ")?;

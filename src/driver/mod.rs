@@ -14,6 +14,21 @@
 //! [`Driver`] owns the node and runs the event loop, and other tasks reach it through a [`Handle`]. Production and the
 //! simulator's tokio-based world run the same driver, with different implementations of these traits. To drive a node
 //! without tokio, see `docs/develop/custom-driver.md`.
+//!
+//! # Entry points
+//!
+//! Choose the first one that fits.
+//!
+//! | Entry point | What you provide |
+//! |---|---|
+//! | `RaftNode::from_file` | The YAML file that `init` or `join` creates |
+//! | `RaftNode::new` | A `RaftConfig`, which needs no files; the node has the key-value store |
+//! | `NodeFile::start` | The same file, and an `Observer` |
+//! | `RaftNode::with_state_machine` | A `RaftConfig` instead of the file |
+//! | `NodeBuilder::start` | The node's full `Config`, a data directory and credentials |
+//! | `NodeBuilder::start_on` | The above, plus the sockets, the store and the clock |
+//! | `Driver::new` | The above, plus the transport |
+//! | `NodeMachine::start` | The whole event loop |
 
 pub(crate) mod audit;
 mod clock;

@@ -30,6 +30,17 @@ pub struct Record {
 ///
 /// Replicas store and copy it unchanged. It takes `count` offsets.
 ///
+/// | To | Call |
+/// |---|---|
+/// | write and read opaque batches | `Producer::send_batch`, `Consumer::next_batches` |
+/// | read opaque batches as records, also in a group | `PartitionManager::register_format` |
+/// | find an offset by the leader's clock | `Consumer::offset_at_time` |
+/// | find an offset by your own timestamps | `Consumer::find_offset` |
+/// | delete the batches before a position | `PartitionManager::delete_records` |
+/// | delete the batches before an offset | `Consumer::delete_before`, or `topic trim` |
+///
+/// `consume` fails at an opaque batch. `salvage` prints it as one line, which `produce --base64` accepts.
+///
 /// # Example
 ///
 /// ```no_run

@@ -4,8 +4,8 @@
 //!
 //! When all followers have answered a heartbeat and lack nothing, the leader postpones the next one. It then waits for
 //! a quarter of the shortest election timeout, but for at most three heartbeat intervals: 120 ms by default. That does
-//! not lengthen a failover, because followers count from the last message. By default, an idle leader can pause for 380
-//! ms without causing an election.
+//! not lengthen a failover, because followers count from the last message. By default, an idle leader can pause for
+//! 380 ms without causing an election.
 //!
 //! Followers normally learn the commit index from the next append. If no append follows, the leader announces it with a
 //! heartbeat: immediately if it was idle before, and otherwise after 1 ms. If all followers answer, this heartbeat

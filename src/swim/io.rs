@@ -249,7 +249,8 @@ pub enum Event {
     BacklogHigh(usize),
     /// The member uses an incompatible protocol version.
     VersionMismatch(NodeId),
-    /// This process lost an ID conflict and was fenced. It sends no further messages.
+    /// This process lost an ID conflict and was fenced. It sends no further gossip, but a node still votes in Raft, so
+    /// stop the process.
     Fenced,
     /// The member cannot connect to this address because of how one of the two is configured.
     ///

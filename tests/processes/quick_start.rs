@@ -13,7 +13,11 @@ fn quick_start_prints_what_the_manual_shows() {
     let directory = Path::new(env!("CARGO_BIN_EXE_rivven-cluster")).parent().unwrap();
     let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
 
-    let output = Command::new("bash").args(["-c", last_block("```sh")]).env("PATH", path).output().unwrap();
+    let output = Command::new("timeout")
+        .args(["120", "bash", "-c", last_block("```sh")])
+        .env("PATH", path)
+        .output()
+        .unwrap();
 
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");

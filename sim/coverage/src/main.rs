@@ -8,10 +8,9 @@
 //! A condition is an operand of `if`, `while`, `&&`, `||` or a match guard, or the pattern of `if let` or `let … else`. It is
 //! reached once it has been both true and false.
 //!
-//! A condition is an operand of `if`, `while`, `&&`, `||` or a match guard, or a pattern after `let` that can fail.
 //! Assertions and logging do not count. The compiler has no counters for `?`, for match arms, or for a lone comparison
 //! in a closure. The simulator links neither `config` nor the command line. About 6% of the conditions of the sans-IO
-//! layers and `storage` are unreached, and half of those of `driver` and `quic`.
+//! layers and `storage` are unreached, and half of those of `driver` and `quic`. `--renew` writes two files:
 //!
 //! | File | Contents |
 //! |---|---|

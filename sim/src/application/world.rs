@@ -151,7 +151,7 @@ impl World {
 
     /// Injects faults that follow from the seed, for this time. All of them have ended when this returns or is dropped.
     ///
-    /// `docs/test/application.md#faults` lists them. If the test fails, they are shrunk. All calls of a run together
+    /// The [module](super#faults) lists them. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
         let _chaos = Chaos::begin(self, millis(duration));

@@ -133,8 +133,8 @@ fn pure_seed_1797952789522_keeps_metadata() {
     );
 }
 
-/// A few small entries each changed thousands of partitions, and a node applied all of them in a single step of 35
-/// ms.
+/// A few small entries each changed thousands of partitions, and a node applied all of them in a single step of
+/// 35 ms.
 ///
 /// Detected by `resources`.
 #[test]

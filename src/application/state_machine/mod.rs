@@ -122,8 +122,8 @@ pub(super) const SHORT_COMMAND: usize = 1024;
 /// access it with [`Client::propose`](crate::Client::propose) and [`Client::query`](crate::Client::query).
 ///
 /// Inside `WithMap`, clients must wrap commands with [`own_command`](crate::kv::own_command), and queries with
-/// [`own_query`](crate::kv::own_query). This trait has no `needs`, so check `context.version` in `apply_in`. Unlike
-/// `Typed`, it checks no snapshot before the log is compacted unless you implement `verifier`.
+/// [`own_query`](crate::kv::own_query). This trait has no `needs`, so check `context.version` in `apply_in`. No
+/// snapshot is checked before the log is compacted unless you implement `verifier`.
 ///
 /// # Example
 ///

@@ -27,8 +27,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// With an operator certificate and a quorum, the backup is taken over the network. It then has all partitions, and
 /// every write that was acknowledged before it began.
 ///
-/// If the node of the configuration file is stopped, and there is no such certificate or no quorum accepts it within 5
-/// s, its data directory is saved instead, with a warning and exit code 0. That backup has the cluster state up to the
+/// If the node of the configuration file is stopped, and there is no such certificate or no quorum accepts it within
+/// 5 s, its data directory is saved instead, with a warning and exit code 0. That backup has the cluster state up to the
 /// end of the node's log, and only the node's partition replicas. The data directory is not changed.
 ///
 /// With --addresses or --operator, the command uses only the network. With --data-dir, it uses only that directory.

@@ -14,7 +14,13 @@ use crate::output::Failure;
 /// Create a CA and certificates for nodes, clients and operators.
 ///
 /// Writes the PEM files `ca.pem`, `ca.key`, `node-1.pem`, `node-1.key` and so on. If the directory already contains a
-/// CA, the command reuses it, so you can add nodes later. Keep `ca.key` secret.
+/// CA, the command reuses it, so you can add nodes later. It overwrites the client and operator files, but earlier
+/// certificates stay valid. Keep `ca.key` secret.
+///
+/// To sign with an intermediate CA of yours, put two files into the directory. `ca.pem` has that CA and those above it,
+/// in any order; signatures with P-521, or with ECDSA and SHA-512, do not work with ring. `ca.key` has its unencrypted
+/// key in PKCS #8, PKCS #1 or SEC1: Ed25519, P-256, P-384, or RSA with 2048 to 4096 bits. Each new certificate includes
+/// the intermediate CAs, and expires no later than they do.
 #[derive(clap::Args)]
 pub struct Options {
     /// Name of the cluster: 1 to 63 characters from a-z, 0-9 and '-'.

@@ -31,7 +31,7 @@ use crate::partition::metadata::Command;
 
 /// The `tracing` target of the audit log.
 ///
-/// See `docs/operate/access.md#audit-log`.
+/// See `docs/operate/access.md#audit-log`. Each event has these fields:
 ///
 /// | Field | Content |
 /// |---|---|

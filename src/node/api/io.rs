@@ -157,7 +157,7 @@ pub enum Output {
 /// The recipient of a message.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Peer {
-    /// The node with this ID, over any connection that leads to it.
+    /// The node with this ID, over a connection that this node has dialed and that leads to it.
     Node(NodeId),
     /// The node at this address, over the connection that the driver dialed there.
     Address(PeerName),

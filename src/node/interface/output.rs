@@ -48,8 +48,8 @@ pub enum NodeOutput {
     Policy(Policy),
     /// The lineage of the cluster, once the node knows it.
     ///
-    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. To drop those, too,
-    /// send the lineage first on each connection, and compare it at the other end.
+    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. A
+    /// driver must not filter messages by their lineage, or a superseded node never gets the greeting that stops it.
     Lineage(Lineage),
     /// An event for the operator or the application. A driver may ignore it.
     Event(Event),

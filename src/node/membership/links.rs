@@ -15,12 +15,12 @@
 //! directory.
 //!
 //! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
-//! is reached at most as a temporary peer, the link is therefore closed and dialled again every few seconds. So is the link
+//! is reached at most as a temporary peer, the link is therefore closed and dialled again every 4 s. So is the link
 //! to an unreached temporary peer.
 //!
-//! A node resolves a peer's DNS name each time it connects. If a stale record leads to a different node, it reconnects
-//! every 4 s until it reaches the right one. While a lookup is slow, for example because a DNS server is down, the node
-//! uses the addresses that it already knows. A joining node can list a service name that also resolves to itself.
+//! A node resolves a peer's DNS name each time it connects. While a lookup is slow, for example because a DNS server is
+//! down, the node uses the addresses that it already knows. A joining node can list a service name that also resolves
+//! to itself.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};

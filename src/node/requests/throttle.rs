@@ -8,8 +8,8 @@
 //! cost of a command allows. It also closes while this node, or a majority of the voters, is behind, and while a
 //! database has yet to measure its disk again.
 //!
-//! A command that has waited for 3 s is rejected as `Busy`. The client retries it, but not in the last 4 s (at most 40
-//! %) of its timeout, so that the outcome stays known.
+//! A command that has waited for 3 s is rejected as `Busy`. The client retries it, but not in the last 4 s (at most
+//! 40 %) of its timeout, so that the outcome stays known.
 //!
 //! The leader estimates the cost from recent commands. A burst of slow commands right after many fast ones therefore
 //! enters the log as a whole, and some of its clients can time out with an unknown outcome. `limits.proposals_max`

@@ -3,7 +3,7 @@
 //! This needs no plan: it only adds, so it never has to choose between partitions. It begins no copy while there is a plan, and
 //! keeps to the same limits. Its progress is in the metadata, so a new controller continues it.
 //!
-//! - It only adds replicas, on nodes that are active, have room and are not draining. It prefers other racks, and then
+//! - It chooses nodes that are active, have room and are not draining. It prefers other racks, and then
 //!   the least load.
 //! - It waits until the replicas have been missing, and the node has been active, for 20 heartbeat intervals.
 //! - It skips a partition whose leader has damaged records, until they are repaired or deleted.

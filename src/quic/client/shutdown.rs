@@ -22,6 +22,8 @@ impl Client {
     /// [`RaftNode::shutdown`](crate::RaftNode::shutdown) does this for the clients of its node. If this future is dropped,
     /// the client accepts no further write; call this again or [`close`](Self::close).
     ///
+    /// The shutdown has two steps:
+    ///
     /// 1. The client refuses new writes, and reports all of its leases and locks as lost. Consumer group members commit
     ///    the records that they have processed, and leave.
     /// 2. The client completes the writes and records in flight, and releases the locks and leases that you have

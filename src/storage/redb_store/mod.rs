@@ -77,7 +77,7 @@ fn parts_of(at: Position) -> core::ops::RangeInclusive<(u64, u64, u64)> {
     (index, term, 0)..=(index, term, u64::MAX)
 }
 
-/// A [`Storage`] in a single redb database file. Each write batch is one transaction.
+/// A [`Storage`] in a single redb database file. Each write batch is one transaction, with two syncs.
 pub struct RedbStorage {
     database: PanicSafeDatabase,
     place: String,

@@ -10,8 +10,8 @@
 //!
 //! A background job advances it by replaying the newly filled segments. No write waits for that job.
 //!
-//! It runs each time that the log has grown by two segments or by eight times the size of the checkpoint, whichever is
-//! more.
+//! The job runs each time that the log has grown by two segments or by eight times the size of the checkpoint,
+//! whichever is more.
 
 use std::io;
 use std::sync::mpsc::{self, TryRecvError};

@@ -6,11 +6,11 @@
 //! again](settle) before anything depends on it. That means all directory entries and the last record, because each
 //! earlier record was synced before the next was written.
 //!
-//! ext4 and XFS keep serving the new data until the pages are evicted, and Btrfs reverts to the contents of the disk
-//! (Rebello et al., *Can Applications Recover from fsync Failures?*, USENIX ATC 2020). Rewriting marks the pages dirty
-//! again, so this sync is reliable on all three file systems. The store then syncs the data directory and its ancestors
-//! on the same file system, because the directory itself may be new. A directory sync is safe to repeat after a
-//! failure: the file system either keeps the names in its journal or becomes read-only.
+//! After a failed sync, ext4 and XFS keep serving the new data until the pages are evicted, and Btrfs reverts to the
+//! contents of the disk (Rebello et al., *Can Applications Recover from fsync Failures?*, USENIX ATC 2020). Rewriting
+//! marks the pages dirty again, so the next sync is reliable on all three file systems. The store then syncs the data
+//! directory and its ancestors on the same file system, because the directory itself may be new. A directory sync is
+//! safe to repeat after a failure: the file system either keeps the names in its journal or becomes read-only.
 //!
 //! If any of these steps fails, the node does not start, and the next start tries again. The store is not quarantined,
 //! so a failed sync loses no acknowledged data even in a one-node cluster.

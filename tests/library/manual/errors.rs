@@ -18,7 +18,7 @@ const LISTED_BY_VARIANT: [&str; 8] = [
     "kv::Refusal",
 ];
 
-/// The library's code without comments, by file.
+/// The library's code without comments and tests, by file.
 type Sources = BTreeMap<PathBuf, String>;
 
 #[test]
@@ -92,7 +92,8 @@ fn check_errors(page: &str, sources: &Sources) -> Vec<String> {
 }
 
 fn returned_errors(sources: &Sources) -> BTreeSet<&str> {
-    let directories = ["src/quic", "src/config"].map(|directory| root().join(directory));
+    let directories = ["src/quic", "src/config", "src/testing", "src/application/state_machine/stored"]
+        .map(|directory| root().join(directory));
     let public =
         sources.iter().filter(|(path, _)| directories.iter().any(|directory| path.starts_with(directory)));
     let items = public.flat_map(|(_, code)| code.split("pub "));
@@ -128,8 +129,12 @@ fn first_cells(text: &str) -> impl Iterator<Item = &str> {
 fn sources() -> Sources {
     let mut sources = Sources::new();
     for path in files(&root().join("src"), "rs") {
+        if path.ends_with("tests.rs") || path.parent().is_some_and(|parent| parent.ends_with("tests")) {
+            continue;
+        }
         let text = read(&path);
-        let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        let lines = text.lines().take_while(|line| *line != "mod tests {");
+        let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
         sources.insert(path, code.join("\n"));
     }
     sources

@@ -57,7 +57,7 @@ fn links_work_on_a_git_host() {
 #[test]
 fn source_names_only_pages_and_sections_that_exist() {
     let (mut complaints, mut checked) = (Vec::new(), 0);
-    let directories = ["src", "sim/src", "sim/examples", "fuzz/src"];
+    let directories = ["src", "examples", "sim/src", "sim/examples", "fuzz/src"];
     for path in directories.iter().flat_map(|directory| files(&root().join(directory), "rs")) {
         for target in read(&path).split(['`', '"']).filter(|piece| piece.starts_with("docs/")) {
             checked += 1;

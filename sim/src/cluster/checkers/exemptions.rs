@@ -81,8 +81,7 @@ macro_rules! exemptions {
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
         guarantee("A disk reverts to an older state unnoticed, or loses its last write within 20 ms of the sync."),
-    ClonedHost "two processes share an ID, and most rules end"
-        guarantee("Two processes run with the same node ID, usually on a cloned host, and both vote."),
+    ClonedHost "two processes share an ID, and most rules end" WIDER_RULES,
     LostWrites "writes beyond the log of a survivor may be lost"
         guarantee("lose the writes that the surviving node or the backup lacks"),
     SteadyClocks "clocks are steady under lease reads"
@@ -90,16 +89,15 @@ exemptions! {
     WrongWallClock "a wall clock is wrong only briefly"
         guarantee("Time-based retention needs correct wall clocks."),
     OldFeatureLevel "nodes at an earlier feature level lack features"
-        compatibility("New features stay off until the cluster's feature level is"),
+        compatibility("New features stay off"),
     DeposedLeader "a node is ready by the word of a deposed leader" WIDER_RULES,
     NoSpareReplica "an operator stops a node that a partition needs"
-        guarantee("provided that the quorum and each partition can spare a node"),
+        Ground::Open("A topic's replication factor cannot be changed"),
     FounderMissing "a cluster cannot form beside a lasting fault"
         limit("all initial members must be running until the cluster has formed"),
     StrandedNewcomer "a joining node knows only lost nodes"
         limit("A joining node needs the address of a running member."),
-    TooFewReplicas "a call fails whose topic lacks healthy replicas"
-        guarantee("While the ISR of a partition has fewer than `min_in_sync` members, no record is committed."),
+    TooFewReplicas "a call fails whose topic lacks healthy replicas" WIDER_RULES,
     CutOffFromLeader "a call fails that needs a replica which the Raft leader cannot reach"
         Ground::Open("A node that cannot reach the Raft leader loses its partitions"),
     LateHalt "a faulty leader halts late, and the others get time to recover" WIDER_RULES,
@@ -112,20 +110,20 @@ exemptions! {
     TopicDeleted "a call fails whose topic is deleted"
         guarantee("fails a call whose topic is deleted"),
     AskedNodeIsDown "a call fails that asks a faulty or stopped node"
-        guarantee("or that addresses one particular node which is down"),
+        guarantee("or that addresses one particular node which is down, faulty or cut off"),
     RemovedCaller "a call fails on the client of a removed node"
         guarantee("including the client of a removed node"),
     SessionsFull "a client gets no session"
         limit("A full session table rejects new sessions."),
     RecordsMayBeLost "records that the winner of an unclean election lacks are lost, and may be processed twice"
-        guarantee("An unclean election loses the records that the elected replica lacks."),
+        guarantee("loses the records that the elected replica lacks"),
     LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world" WIDER_RULES,
     SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule" SECOND_BOOTSTRAP,
     FounderWipedInCalm "a founder without a founding record is wiped only while all members run" SECOND_BOOTSTRAP,
     QuorumWiped "a run ends whose founder was wiped before two other nodes voted"
         guarantee("If a majority of the voters is lost for good, the cluster does not recover by itself."),
     MinorityDamaged "the world undoes damage that a start finds on a majority, or in the last copy"
-        guarantee("Votes or log entries are lost or corrupted on a majority of the voters before any of them is repaired."),
+        guarantee("Raft state is destroyed on a majority of the voters, or a record on all in-sync replicas, before it is repaired."),
     DamagedNodeExcused "a node with a damaged disk may quarantine its store, or refuse to start"
         guarantee("A node whose damaged disk may have lost Raft state stays out of the cluster"),
     PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
@@ -141,7 +139,7 @@ exemptions! {
         guarantee("Commands and queries need a quorum of voters that run, reach each other and have their state."),
     UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
-        guarantee("It denies a client that has lost its access"),
+        guarantee("Such a client can lose its leases, and a write in flight can end with an unknown outcome."),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
         Ground::Open("A node with a slow disk applies a policy change late"),
     ForgeryDropped "a node that has halted or restores a snapshot drops a forged message without counting it" WIDER_RULES,

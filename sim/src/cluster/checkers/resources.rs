@@ -1,6 +1,7 @@
 //! (Ours, resources) Queues, batches, steps and disks stay within their limits.
 //!
-//! Those of disks are the formulas of the manual. The others are generous, and separate unbounded growth from a short peak.
+//! Those of disks are the documented formulas. The others are generous, and separate unbounded growth from a short
+//! peak.
 
 use rivven_cluster::effort;
 use rivven_cluster::knobs::Knob;
@@ -17,7 +18,7 @@ const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 /// Maximum work of one step, in units of [`effort::UNIT`]: about 20 ms.
 const EFFORT_MAX: u64 = 200_000;
 
-/// The size of a data directory, and what the manual's formula for it depends on, in bytes.
+/// The size of a data directory, and what the documented formula for it depends on, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogUsage {
     pub(crate) used: u64,
@@ -74,7 +75,7 @@ impl Resources {
         )
     }
 
-    /// Checks a data directory against "Disk space" in the manual's limits.
+    /// Checks a data directory against the bounds in the library's `storage/segments/room.rs`.
     pub(crate) fn log(&self, node: u64, usage: LogUsage) -> Verdict {
         let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
         let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);

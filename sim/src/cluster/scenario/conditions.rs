@@ -1,7 +1,7 @@
 //! The conditions of a run: its application, the speed of its hosts and links, and the limits that it lowers.
 //!
 //! Production limits are far beyond what a run of some seconds reaches. Each run therefore lowers a random subset of
-//! them, both settings and [knobs](rivven_cluster::knobs), often to a handful.
+//! them, both settings and [knobs](rivven_cluster::knobs), often to a handful. It also draws these conditions:
 //!
 //! | Condition | Range |
 //! |---|---|

@@ -1,13 +1,14 @@
 //! The phases of a run, and the timeouts of its clients. Times are in milliseconds.
 //!
 //! After a fault, the cluster first gets time to recover: `service_bound`, which is between 5 and 17 seconds, depending
-//! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. On trial, that
-//! holds for each call of each program, and the timeout is 10 s, like that of a `RaftNode`'s client. Lasting faults are
-//! judged for 32 s, which exceeds a node's longest timers. Except in long runs, the other quiet phases end once no call
-//! has failed for two seconds. If a faulty leader halts only later, the time to recover starts again. A run whose nodes
-//! or backups still catch up gets up to half as much time again, as long as they advance.
+//! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. In a run with
+//! a [`Trial`](super::conditions::Trial), that holds for each call of each program, and the timeout is 10 s, like that
+//! of a `RaftNode`'s client. Lasting faults are judged for 32 s, which exceeds a node's longest timers. Except in long
+//! runs, the other quiet phases end once no call has failed for two seconds. If a faulty leader halts only later, the
+//! time to recover starts again. A run whose nodes or backups still catch up gets up to half as much time again, as
+//! long as they advance.
 //!
-//! On trial, a follower leaves the ISR after a third of that timeout, as it does with the default timeout of a
+//! On trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
 //! producer. A healthy node then has no slow background jobs, and is not replaced by its image.
 
 use core::time::Duration;

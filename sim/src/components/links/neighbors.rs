@@ -19,7 +19,7 @@ use super::quiet;
 const SICK: (u32, usize) = (16, 200_000);
 /// Bytes of the backlog of a group.
 const BACKLOG_BYTES: u32 = 80_000_000;
-/// The memory of a manager for records that the application has not taken, according to the manual.
+/// The memory of a manager for records that the application has not taken, as `PartitionManager` documents.
 const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 
 impl Neighbor {

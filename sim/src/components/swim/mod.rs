@@ -5,6 +5,8 @@
 //! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
 //! `solo` gives one member drawn settings, invalid messages and floods.
 //!
+//! `rivven-sim swim` has two modes:
+//!
 //! - `--members N` measures load, failure detection, dissemination, joining, merging and churn, and compares the
 //!   results with theory. `--long` adds hours of simulated packet loss and the experiment from the Lifeguard paper.
 //! - `--seeds SEEDS` checks every step of a few members under crashes, restarts without state, pauses, network
@@ -12,7 +14,7 @@
 //!   one in eight splits dozens of members into halves: a short split must not get any member declared dead, and after
 //!   a long split the halves must merge again.
 //!
-//! A quarter of the seeds also give one member drawn settings, invalid messages and floods. It must drop exactly the
+//! `solo` runs in a quarter of the seeds. Its member must drop exactly the
 //! invalid datagrams, and keep its limits.
 
 pub mod chaos;

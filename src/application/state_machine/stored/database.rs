@@ -28,17 +28,6 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// The node ends a transaction after about 1 MiB of commands, before a query, or after a second. It asks for a sync at
 /// least every 64 MiB, and before it compacts its log.
 ///
-/// # Notes on engines
-///
-/// - **SQL.** One transaction has the commands of many clients. Give each command a savepoint, refuse `ROLLBACK` in any
-///   form, and use no deferred constraints, which would fail in `commit`. Refuse the clock and `random()` in commands.
-///   Run the same version of the engine on all nodes. Do not let SQLite checkpoint when it closes, which is unsafe
-///   after a failed sync.
-/// - **redb.** Enable `set_quick_repair` on each synced commit, or a restart after a crash reads the whole file.
-/// - **RocksDB.** A view must own its snapshot, for example beside an `Arc` of the database. To `clear` without a range
-///   deletion, prefix all keys with a generation, raise it in the transaction, and delete the old range afterwards. No
-///   test covers this engine.
-///
 /// # Contract
 ///
 /// - **One open transaction.** All changes go into one transaction, which sees its own writes. Only
@@ -53,6 +42,17 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 ///
 /// An error or a panic in any of these methods halts the node, which makes no further call. Report an invalid command in
 /// its result instead. `rivven_sim::database_suite!` tests an implementation against this contract.
+///
+/// # Notes on engines
+///
+/// - **SQL.** One transaction has the commands of many clients. Give each command a savepoint, refuse `ROLLBACK` in any
+///   form, and use no deferred constraints, which would fail in `commit`. Refuse the clock and `random()` in commands.
+///   Run the same version of the engine on all nodes. Do not let SQLite checkpoint when it closes, which is unsafe
+///   after a failed sync.
+/// - **redb.** Enable `set_quick_repair` on each synced commit, or a restart after a crash reads the whole file.
+/// - **RocksDB.** A view must own its snapshot, for example beside an `Arc` of the database. To `clear` without a range
+///   deletion, prefix all keys with a generation, raise it in the transaction, and delete the old range afterwards. No
+///   test covers this engine.
 pub trait Database: Send + 'static {
     /// Applies a committed command in the open transaction, and returns the result for the client.
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes>;

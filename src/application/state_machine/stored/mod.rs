@@ -91,6 +91,16 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 ///
 /// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A
 /// driver of `Node` must call [`Node::offload`](crate::node::Node::offload). See `docs/develop/on-disk-state.md`.
+///
+/// # Transfers
+///
+/// A transfer sends one checksummed piece of 1 MiB at a time. It resumes after a lost connection, a restart of the
+/// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
+/// request for two minutes, or drops it.
+///
+/// A copy arrives beside the database. Without room for both, the receiver deletes its old state first, or reports
+/// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not
+/// moved, and new topics do not use the node.
 pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
@@ -115,8 +125,17 @@ impl Stored {
     ///
     /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
     /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
-    /// machine and the active version, and writes the state in the open transaction. See
-    /// `docs/develop/on-disk-state.md#move-a-state-from-memory`.
+    /// machine and the active version, and writes the state in the open transaction.
+    ///
+    /// To move a cluster to disk:
+    ///
+    /// 1. Open the database with this function. Keep the name and the versions of the application.
+    /// 2. Stop the clients, back up the cluster, and stop its nodes.
+    /// 3. Restore the backup with the new program, and let the other nodes join.
+    ///
+    /// `NodeFile::restore` refuses a backup that the program cannot load, before it changes the log or the database. A
+    /// cluster that runs only the key-value store needs no backup: it can add an on-disk state with
+    /// `WithMap::machine_since`.
     ///
     /// # Errors
     ///
@@ -156,14 +175,6 @@ impl Stored {
     /// Limits the rate at which this node fetches a state, in bytes per second. The default is 100 MiB/s.
     ///
     /// It must exceed the rate at which commands are written, or the node never catches up.
-    ///
-    /// A transfer sends one checksummed piece of 1 MiB at a time. It resumes after a lost connection, a restart of the
-    /// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
-    /// request for two minutes, or drops it.
-    ///
-    /// A copy arrives beside the database. Without room for both, the receiver deletes its old state first, or reports
-    /// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not
-    /// moved, and new topics do not use the node.
     #[must_use]
     pub fn transfer_rate(self, bytes_per_second: u64) -> Stored {
         self.handle.lock().transfer_rate = bytes_per_second;

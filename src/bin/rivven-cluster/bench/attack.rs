@@ -42,7 +42,7 @@ pub enum Attack {
     Streams,
     /// Clients send a request byte by byte.
     Trickle,
-    /// Clients send requests and never read the responses.
+    /// Clients send requests and never read the responses, which can take most of the throughput.
     Unread,
     /// Peers send invalid datagrams.
     Datagrams,

@@ -6,8 +6,8 @@
 //!
 //! - Run it on an idle host. Runs of the writes differ by less than 2 % in instructions, allocations and datagrams, and
 //!   by up to 4 % in system calls and context switches.
-//! - `perf` counts a closed loop at full speed. Datagrams that leave in one system call count as one.
-//! - Callgrind counts in user space, while the clients send in bursts with pauses between them. So these counts include
+//! - Datagrams that leave in one system call count as one.
+//! - The counts of callgrind include
 //!   what follows a burst: announcing the commit index, delayed acknowledgements, and the timers of idle nodes. With
 //!   one client, that is a large part.
 //! - The nodes have 100 keys, take no snapshots and do not scrub. The counts show neither that work nor cache misses.

@@ -10,7 +10,10 @@
 //!    from which this node reaches its peers, as soon as it knows one.
 //!
 //! The node does not gossip before that. It repeats the search as long as it runs, since the addresses of a name can
-//! change.
+//! change: every second until it has an address, and then every ten seconds.
+//!
+//! A node from a YAML file needs no search if it listens on a loopback address, or if `advertise_address` is an IP
+//! address of a family that it listens on.
 
 use core::net::SocketAddr;
 use core::time::Duration;

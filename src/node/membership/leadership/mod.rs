@@ -24,11 +24,13 @@
 //! pass the leadership around. So a node that restarts, stops leading, or loses an election, is on *probation*: it reports no
 //! priority, and at least the delay for which it has resigned. A probation that soon follows another one is twice as long.
 //!
-//! After 10 s without a write, a disk counts as fast until a write shows otherwise. A slow query counts only after 30
-//! s, because its client would send it to the next leader, too.
+//! # Measuring fitness
 //!
-//! Nodes of releases before 0.1.4 report no fitness. They take over only from a leader that cannot serve, or is about 8
-//! s behind.
+//! After 10 s without a write, a disk counts as fast until a write shows otherwise. A slow query counts only after
+//! 30 s, because its client would send it to the next leader, too.
+//!
+//! Nodes of releases before 0.1.4 report no fitness. They take over only from a leader that cannot serve, or is about
+//! 8 s behind.
 
 use core::time::Duration;
 

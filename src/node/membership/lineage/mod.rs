@@ -27,6 +27,8 @@
 //! The survivor of a recovery or a restore dials the former members for 30 days. A superseded node tells the other
 //! members, and does not start again, unless its disk fails to record that.
 //!
+//! # Clients
+//!
 //! Commands read the lineage from `node.lineage`, which the node writes within a second of learning it. From then on,
 //! `access issue` writes it into a client's file. Such commands and clients refuse a node with another ID or an earlier
 //! generation. `Client::expect_lineage` does the same for any other client.

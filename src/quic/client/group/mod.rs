@@ -425,7 +425,8 @@ impl GroupConsumer {
 
     /// Returns the lag of each partition that the member has read: the number of committed records that it has not returned yet.
     ///
-    /// The ends of the partitions can be a few seconds old. The metric `rivven_group_lag_records` has the sum.
+    /// The ends of the partitions can be a few seconds old. The metric `rivven_group_lag_records` has the sum. A member
+    /// that `poll_interval_max` has evicted keeps its last lag.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<u32, u64> {
         self.shared.state().lags.all()

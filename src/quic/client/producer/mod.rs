@@ -138,7 +138,8 @@ impl Producer {
 
     /// Writes a record to the partition of its key, and waits for the acknowledgement.
     ///
-    /// Records without a key are distributed round-robin, among the partitions that accept records.
+    /// Records without a key are distributed round-robin, among the partitions that accept records. A record stays with
+    /// its partition if that fails later.
     ///
     /// # Errors
     ///

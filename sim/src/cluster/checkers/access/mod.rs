@@ -315,7 +315,7 @@ impl PendingRequest {
     }
 }
 
-/// Returns whether a request asks for the members or the lineage (access.md, "Roles").
+/// Returns whether a request asks for the members or the lineage, which even a removed node may do.
 fn is_open_to_removed_nodes(request: &Request) -> bool {
     const LINEAGE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x15";
     *request == Request::Members || matches!(request, Request::QueryStale { query } if query[..] == *LINEAGE)

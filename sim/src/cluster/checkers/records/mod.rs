@@ -346,7 +346,7 @@ impl Records {
     }
 
     /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
-    /// has written it. The manual names this limit.
+    /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
     fn is_by_new_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
         let is_early = u64::from(written.0) + PROVES_AFTER < WALL + now.as_secs();
         let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;

@@ -1,4 +1,4 @@
-//! Checks, from the side of an engine, that no view stays open for longer than the manual allows.
+//! Checks, from the side of an engine, that no view stays open for longer than `Stored::journal_bytes` allows.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};

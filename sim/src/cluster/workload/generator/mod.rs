@@ -3,8 +3,8 @@
 //! A result becomes a claim, which the model of the committed log judges. A [`Role`] is only a set of weights for the
 //! subjects. While faults occur, callers also abandon calls, and replace their clients.
 //!
-//! Some state between the call and its return must explain it, and a write of a key, a deposit or the settings of a
-//! topic that has failed for certain must take effect in none. Records are compared with the committed log of their
+//! Some state between a call and its return must explain its result, and a write of a key, a deposit or the settings of
+//! a topic that has failed for certain must take effect in none. Records are compared with the committed log of their
 //! partition. A test fails if a public method of a client type has no caller in a workload.
 
 mod access;

@@ -53,6 +53,8 @@ pub struct ConsumeOptions {
     #[arg(long)]
     follow: bool,
     /// Stop after this many records. The stored position is then the one after the last of them.
+    ///
+    /// A pipe into `head` would also skip the records in its buffer.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Resume from the position in this file, and update it.
@@ -62,7 +64,8 @@ pub struct ConsumeOptions {
     position: Option<PathBuf>,
     /// Join this consumer group, which stores its positions in the cluster.
     ///
-    /// The members of a group share the partitions, and take over from a member that fails.
+    /// The members of a group share the partitions, and take over from a member that fails. Without --follow, the
+    /// command waits up to 12 s for partitions whose owner may have crashed.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["position", "partition"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
     /// What to do if the log has diverged from the records already printed.
@@ -72,6 +75,8 @@ pub struct ConsumeOptions {
     #[arg(long, value_name = "ACTION", default_value = "continue")]
     on_difference: OnDivergence,
     /// What to do if records were deleted before they were read, by retention or by a client.
+    ///
+    /// Unread records begin at --from. With `stop`, a new group needs `group reset` if its log does not start at 0.
     #[arg(long, value_name = "ACTION", default_value = "continue")]
     on_deletion: OnDeletion,
     /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
