@@ -12,8 +12,8 @@
 //!
 //! The directory is locked only while files are written. A private key is never overwritten without a copy.
 //!
-//! A repeated join takes no further use of the token. In a member's directory, it succeeds even if no member answers, so
-//! that a script can start a stopped cluster.
+//! Repeating the join of a node that has not started yet takes no further use of the token. In a member's directory, a
+//! join succeeds even if no member answers, so that a script can start a stopped cluster.
 //!
 //! `join` rejects a directory that does not trust the CA of the token. Such a directory belongs to a different cluster,
 //! even if that cluster has the same name, for example after a second `init`.

@@ -23,7 +23,7 @@
 //! |---|---|
 //! | `RaftNode::from_file` | The YAML file that `init` or `join` creates |
 //! | `RaftNode::new` | A `RaftConfig`, which needs no files; the node has the key-value store |
-//! | `NodeFile::start` | The same file, and an `Observer` |
+//! | `NodeFile::start` | The YAML file, and an `Observer` |
 //! | `RaftNode::with_state_machine` | A `RaftConfig` instead of the file |
 //! | `NodeBuilder::start` | The node's full `Config`, a data directory and credentials |
 //! | `NodeBuilder::start_on` | The above, plus the sockets, the store and the clock |

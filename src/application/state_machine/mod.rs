@@ -13,7 +13,7 @@
 //! | keep recent changes for clients that watch your state | [`History`] |
 //! | copy a large state cheaply for a snapshot | [`SharedMap`] |
 //!
-//! `docs/develop/state-machine.md` builds a service in three processes, and then upgrades it.
+//! `docs/develop/state-machine.md` builds a service in three processes, and `docs/develop/versioning.md` upgrades it.
 
 mod apply_error;
 mod decoder;

@@ -77,7 +77,7 @@ use crate::base::id::LogIndex;
 ///   at the end. [`SnapshotFormat::Bincode`] lists the serde features that bincode does not support.
 ///
 /// `docs/develop/state-machine-rules.md#requirements` has the full list, and `docs/develop/state-machine.md` a service
-/// in three processes and a rolling upgrade.
+/// in three processes.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// A request to change the state. Commands are stored in the log, so add new enum variants at the end.
     type Command: DeserializeOwned + Serialize;

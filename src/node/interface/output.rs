@@ -48,8 +48,9 @@ pub enum NodeOutput {
     Policy(Policy),
     /// The lineage of the cluster, once the node knows it.
     ///
-    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. A
-    /// driver must not filter messages by their lineage, or a superseded node never gets the greeting that stops it.
+    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. The
+    /// QUIC transport drops those, too, except for the greetings that stop a superseded node. A custom driver cannot
+    /// recognize a greeting, so it must not filter by lineage.
     Lineage(Lineage),
     /// An event for the operator or the application. A driver may ignore it.
     Event(Event),

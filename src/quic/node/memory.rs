@@ -12,8 +12,8 @@ const CACHE_DIVISOR: usize = 16;
 
 /// The memory for a node with a small state. It sizes the node's caches and queues.
 ///
-/// In the YAML file, the budget is
-/// `memory_bytes`. Otherwise, pass it to [`RaftNode::with_memory`](crate::RaftNode::with_memory) or
+/// In the YAML file, the budget is `memory_bytes`. Otherwise, pass it to
+/// [`RaftNode::with_memory`](crate::RaftNode::with_memory) or
 /// [`NodeBuilder::with_memory`](crate::quic::NodeBuilder::with_memory).
 ///
 /// | Purpose | Key | Share | Of 128 MiB (default) | Of 1 GiB |

@@ -4,8 +4,8 @@
 //! A procedure starts at the beginning of its window, or when the one before it is done, and takes as long as the cluster
 //! needs. The run continues until all of them are done.
 //!
-//! Half of the procedures start during the other
-//! faults. A host that joins with a token gets a new node ID, and may reuse the address of a member.
+//! Half of the procedures start during the other faults. A host that joins with a token gets a new node ID, and may
+//! reuse the address of a member.
 //!
 //! | Kind | What happens |
 //! |---|---|

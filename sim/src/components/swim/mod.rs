@@ -14,8 +14,7 @@
 //!   one in eight splits dozens of members into halves: a short split must not get any member declared dead, and after
 //!   a long split the halves must merge again.
 //!
-//! `solo` runs in a quarter of the seeds. Its member must drop exactly the
-//! invalid datagrams, and keep its limits.
+//! `solo` runs in a quarter of the seeds. Its member must drop exactly the invalid datagrams, and keep its limits.
 
 pub mod chaos;
 pub mod fleet;

@@ -7,9 +7,8 @@
 //! - Run it on an idle host. Runs of the writes differ by less than 2 % in instructions, allocations and datagrams, and
 //!   by up to 4 % in system calls and context switches.
 //! - Datagrams that leave in one system call count as one.
-//! - The counts of callgrind include
-//!   what follows a burst: announcing the commit index, delayed acknowledgements, and the timers of idle nodes. With
-//!   one client, that is a large part.
+//! - The counts of callgrind include what follows a burst: announcing the commit index, delayed acknowledgements, and
+//!   the timers of idle nodes. With one client, that is a large part.
 //! - The nodes have 100 keys, take no snapshots and do not scrub. The counts show neither that work nor cache misses.
 
 use std::fmt;

@@ -115,6 +115,8 @@ pub struct Options {
     #[arg(long, value_name = "BINARY", conflicts_with_all = ["under_attack", "recorder_cost"])]
     against: Option<PathBuf>,
     /// With --against: number of times that each row is measured on both clusters.
+    ///
+    /// If the lowest ratio is below 1 and the highest is above 1, measure more turns.
     #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
     /// Offer this many operations per second, and measure each latency from the intended time of sending.
