@@ -6,11 +6,6 @@ pub mod application {}
 /// See `docs/test/protocol.md`.
 pub mod protocol {}
 
-// The manual is not part of this package's archive, so only its documentation tests may include a page.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/test/protocol.md")]
-struct Protocol;
-
 // Cargo builds these as examples, so the documentation tests need not.
 #[cfg(not(doctest))]
 pub mod examples {

@@ -5,11 +5,13 @@
 //! - With its program, as in `rivven-sim sweep --seeds 10` or `cargo run -- demo`.
 //! - Without it, as in `member list`. The command then belongs to the program that the page is [about](subject).
 //! - By a flag alone, as in `--json`. Some command of that program must have it, or a command line on the same page.
+//!
+//! In doc comments, only the first way is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::pages::{Page, assert_none, pages};
+use crate::pages::{Page, assert_none, doc_comments, has_extension, pages};
 
 /// Name for the command line that the kit gives to any protocol.
 pub const KIT: &str = "register";
@@ -47,10 +49,10 @@ impl Program {
         Program { name, root: Command::read(&[], run) }
     }
 
-    /// Checks all pages. They must name the program's commands and flags at least `mentions_min` times.
+    /// Checks all pages and doc comments. They must name the program's commands and flags at least `mentions_min` times.
     pub fn assert_manual_is_true(&self, mentions_min: usize) {
         let (mut complaints, mut mentions) = (Vec::new(), 0);
-        for page in pages() {
+        for page in pages().into_iter().chain(doc_comments()) {
             for result in self.check_page(&page) {
                 mentions += 1;
                 complaints.extend(result.err().map(|problem| page.complaint(&problem)));
@@ -65,7 +67,7 @@ impl Program {
         let invocations = invocations(page);
         let own = invocations.iter().filter(|invocation| invocation.program == self.name);
         let mut results: Vec<_> = own.map(|invocation| self.check_command(&invocation.arguments)).collect();
-        if subject(page) != self.name {
+        if subject(page) != self.name || has_extension(&page.path, "rs") {
             return results;
         }
         let foreign = invocations.iter().filter(|invocation| invocation.program != self.name);

@@ -27,11 +27,14 @@ pub struct Link {
 
 impl Page {
     pub fn parse(path: &Path) -> Page {
-        let text = read(path);
-        let mut page = Page { path: path.to_owned(), text: text.clone(), ..Page::default() };
+        Page::from_text(path, &read(path))
+    }
+
+    fn from_text(path: &Path, text: &str) -> Page {
+        let mut page = Page { path: path.to_owned(), text: text.to_owned(), ..Page::default() };
         let keep_broken = |_| Some(("".into(), "".into()));
         let mut content = String::new();
-        for event in Parser::new_with_broken_link_callback(&text, Options::ENABLE_TABLES, Some(keep_broken)) {
+        for event in Parser::new_with_broken_link_callback(text, Options::ENABLE_TABLES, Some(keep_broken)) {
             if let Event::Start(
                 Tag::Link { link_type, dest_url, id, .. } | Tag::Image { link_type, dest_url, id, .. },
             ) = event
@@ -71,6 +74,22 @@ pub fn pages() -> Vec<Page> {
     let top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root().join(name));
     let nested = ["docs", "examples"].into_iter().flat_map(|directory| files(&root().join(directory), "md"));
     top.into_iter().chain(nested).map(|path| Page::parse(&path)).collect()
+}
+
+/// Returns the doc comments of each source file as a page.
+pub fn doc_comments() -> Vec<Page> {
+    let mut pages = Vec::new();
+    for path in
+        ["src", "sim/src", "examples"].iter().flat_map(|directory| files(&root().join(directory), "rs"))
+    {
+        let source = read(&path);
+        let lines = source.lines().map(str::trim_start);
+        let comments: Vec<&str> = lines
+            .map(|line| line.strip_prefix("//! ").or(line.strip_prefix("/// ")).unwrap_or_default())
+            .collect();
+        pages.push(Page::from_text(&path, &comments.join("\n")));
+    }
+    pages
 }
 
 pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {

@@ -25,6 +25,14 @@ use lease::Lease;
 use register::Register;
 use two_phase_commit::TwoPhaseCommit;
 
+/// Runs a scenario on the corrected register. `docs/test/protocol.md` shows this function.
+#[cfg(test)]
+fn passes(scenario: &str) {
+    let fixed = Register { is_fixed: true };
+    let scenario = protocol::Scenario::parse(&fixed, scenario).expect("a valid scenario");
+    assert_eq!(protocol::run(&fixed, &scenario, protocol::Trace::off()).violation, None);
+}
+
 /// Finds the first of 100 seeds that fails, and shrinks it.
 fn find<P: Protocol + Sync>(protocol: &P) -> Shrunk<Scenario, Violation> {
     let summary = sweep(protocol, 1..=100, |_, report| report.violation.is_none());
@@ -62,6 +70,7 @@ fn a_lease_has_one_holder_only_if_the_granter_waits_long_enough() {
 fn responding_before_sync_violates_linearizability() {
     let shrunk = find(&Register { is_fixed: false });
     assert_eq!((shrunk.violation.rule.as_str(), shrunk.scenario.faults.len()), ("linearizability", 1));
+    passes(&shrunk.scenario.to_text());
     assert!(as_test(&shrunk).contains("_keeps_linearizability() {\n    passes(r#\"{\"format\":1"));
     assert_clean(&Register { is_fixed: true }, 100);
 }

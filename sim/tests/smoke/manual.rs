@@ -4,5 +4,5 @@ use crate::help::Program;
 
 #[test]
 fn manual_names_only_commands_and_flags_that_exist() {
-    Program::read("rivven-sim", &crate::sim).assert_manual_is_true(40);
+    Program::read("rivven-sim", &crate::sim).assert_manual_is_true(60);
 }

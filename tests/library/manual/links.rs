@@ -96,16 +96,14 @@ fn index_lists_every_page_and_example() {
 #[test]
 fn rust_code_of_every_page_is_compiled() {
     let after = |file: &str, start: &str| read(&root().join(file)).split_once(start).unwrap().1.to_owned();
-    let compiled = [
-        after("src/guide.rs", "doctests! {"),
-        after("sim/src/guide.rs", "#[cfg(doctest)]"),
-        after(".ci/chapter", "chapter="),
-    ]
-    .concat();
+    let compiled = [after("src/guide.rs", "doctests! {"), after(".ci/chapter", "chapter=")].concat();
+    // The tutorial on protocols quotes this test.
+    let quoted = read(&root().join("sim/tests/simulator/protocol.rs"));
     let mut complaints = Vec::new();
     for page in pages() {
-        let has_rust = page.blocks.iter().any(|(language, _)| language.starts_with("rust"));
-        if has_rust && !compiled.contains(page.path.strip_prefix(root()).unwrap().to_str().unwrap()) {
+        let has_own_code =
+            page.blocks.iter().any(|(language, code)| language.starts_with("rust") && !quoted.contains(code));
+        if has_own_code && !compiled.contains(page.path.strip_prefix(root()).unwrap().to_str().unwrap()) {
             complaints.push(page.complaint("add it to the doctests in src/guide.rs"));
         }
     }

@@ -10,10 +10,7 @@ use crate::help::Program;
 use crate::pages::{Page, assert_none, files, pages, read, root, words};
 
 /// Last words of the dotted names that are files or certificates, and not YAML keys.
-const SUFFIXES: [&str; 16] = [
-    "begun", "client", "html", "json", "key", "lineage", "md", "members", "operator", "pem", "rivven", "rs",
-    "toml", "txt", "yaml", "yml",
-];
+const SUFFIXES: [&str; 9] = ["begun", "client", "html", "key", "operator", "pem", "rivven", "rs", "yaml"];
 /// First words of the dotted names that are Rust expressions or settings of Kafka.
 const PREFIXES: [&str; 2] = ["context", "min"];
 /// Names from X.509, other projects and the tutorial.
