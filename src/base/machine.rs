@@ -30,8 +30,8 @@ use crate::base::time::Instant;
 
 /// A sans-IO protocol, which deterministically turns inputs and the passage of time into outputs.
 ///
-/// Every implementation upholds the laws. To replicate application state, implement
-/// [`StateMachine`](crate::StateMachine) instead. See `docs/internals/architecture.md#the-contract`.
+/// Every implementation upholds the laws in the [module documentation](self). To replicate application state, implement
+/// [`StateMachine`](crate::StateMachine) instead.
 pub trait Machine {
     /// An event that the driver passes to the protocol.
     type Input;

@@ -132,7 +132,7 @@ exemptions! {
     SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
-        limit("is empty or an incomplete copy cannot continue alone after a quorum loss"),
+        Ground::Open("A node that is short of space deletes its on-disk state before it has the new copy"),
     SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
         Ground::Open("A node can refuse an on-disk state that would fit"),
     QuorumFetches "calls fail while a large state that the quorum awaits crosses a slow link"

@@ -96,7 +96,7 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 ///
 /// A transfer sends one checksummed piece of 1 MiB at a time. It resumes after a lost connection, a restart of the
 /// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
-/// request for two minutes, or drops it.
+/// request for two minutes, or cancels it as a [slow reader](Stored::journal_bytes).
 ///
 /// A copy arrives beside the database. Without room for both, the receiver deletes its old state first, or reports
 /// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not

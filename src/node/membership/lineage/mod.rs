@@ -19,7 +19,7 @@
 //! # Two nodes with one ID
 //!
 //! The node knows only the ID of a sender. While a member and a foreign node share one, it accepts the messages of both, and
-//! the transport has to tell them apart: see [`Transport::set_lineage`](crate::driver::Transport::set_lineage).
+//! only the QUIC transport tells them apart: see [`Transport::set_lineage`](crate::driver::Transport::set_lineage).
 //! It dials such a foreign node only if their founders differ, and only while it does not reach the member.
 //!
 //! # How the generations meet

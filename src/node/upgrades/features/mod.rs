@@ -1,6 +1,7 @@
 //! Feature levels, which let nodes of different releases work together during a rolling upgrade.
 //!
-//! `partition/metadata/feature_level.rs` lists the features of each level. Describe a new level there.
+//! [`FEATURE_LEVEL`](crate::partition::metadata::FEATURE_LEVEL) lists the features of each level. Describe a new level
+//! there.
 //!
 //! ```text
 //!  all nodes are upgraded ─► an operator raises the level ─► in the log ─► new features are used
