@@ -44,8 +44,8 @@
 //!
 //! - The simulator tracks the durable contents of each disk. Its invariant `durable-promise` checks that the disk
 //!   contains what each outgoing message promises.
-//! - `sim/tests/simulator/gate.rs` runs three nodes under an adversarial driver. It reorders, duplicates and drops
-//!   messages, completes writes at arbitrary times, and crashes nodes with the batch in flight either kept or lost.
+//!   Its faults reorder, duplicate and drop messages, delay writes, and crash nodes with the batch in flight either
+//!   kept or lost.
 //! - `src/node/gate/tests/orders.rs` tries every sequence of up to seven operations on the gate alone.
 //! - `sim/mutants.toml` contains deliberate bugs in the gate, such as `vote-before-durable`. The simulator must detect
 //!   each of them.

@@ -206,6 +206,11 @@ impl Membership {
         &self.0.suspended
     }
 
+    /// Returns whether a node is a member, or a suspended one that may return.
+    pub(crate) fn holds_place(&self, node: NodeId) -> bool {
+        self.contains(node) || self.suspended().contains_key(&node)
+    }
+
     /// Returns all members, in ascending order.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
         // A node calls this in every step, so it merges the sorted sets without allocating.

@@ -107,6 +107,22 @@ fn a_request_cannot_pass_for_an_exchange_of_records() {
 }
 
 #[test]
+fn suspended_member_cannot_be_revoked() {
+    let mut cluster = three();
+    let leader = cluster.leader();
+    let damaged = leader % 3 + 1;
+    cluster.loses = Box::new(move |to, _| to == damaged);
+    cluster.step(leader, |node, _| {
+        let change = crate::raft::Change::one(crate::raft::Step::Suspend(id(damaged)));
+        node.core.cx.handle_raft(crate::raft::Input::Change { id: None, change });
+    });
+    cluster.pass(SECOND);
+    assert!(cluster.nodes[&leader].membership().unwrap().suspended().contains_key(&id(damaged)));
+    let refusal = change(&mut cluster, "operator", revoke(&format!("node-{damaged}")));
+    assert_eq!(refusal, Err(PolicyError::Member(id(damaged))));
+}
+
+#[test]
 fn a_revoked_node_is_not_added() {
     let mut cluster = three();
     change(&mut cluster, "operator", revoke("node-4")).unwrap();

@@ -197,7 +197,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
             false if open.certificate.is_none() => JoinStage::Certificate,
             false => JoinStage::Start,
             true if replaces.is_empty() => return None,
-            true if replaces.iter().any(|former| holds_place(membership, *former)) => JoinStage::Retirement,
+            true if replaces.iter().any(|former| membership.holds_place(*former)) => JoinStage::Retirement,
             true => JoinStage::Replicas,
         };
         Some(PendingJoin { node: *node, address: open.newcomer.address.clone(), replaces, stage })
@@ -226,7 +226,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
     let is_settled = |node: NodeId, former: NodeId| {
-        if holds_place(membership, former) {
+        if membership.holds_place(former) {
             steady.contains(&former)
         } else {
             !has_replicas_for(cx, former, node)
@@ -237,7 +237,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
     let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
-    let is_missing = |former: NodeId| holds_place(membership, former) && !steady.contains(&former);
+    let is_missing = |former: NodeId| membership.holds_place(former) && !steady.contains(&former);
     // The admission of a removed node still links its successor to its predecessors.
     let joining = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
     let needed: BTreeSet<NodeId> =
@@ -253,11 +253,6 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         // None of these is ever refused.
         let _ = enroll(cx, change);
     }
-}
-
-/// Returns whether a node is a member, or a suspended one that may return.
-fn holds_place(membership: &raft::Membership, node: NodeId) -> bool {
-    membership.contains(node) || membership.suspended().contains_key(&node)
 }
 
 /// Returns whether a node has a partition of which no other one is in sync.
