@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::application::access::Sender;
-use crate::base::id::{NodeId, RequestId, Term};
+use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::session::{LEASES, Proposal};
 use crate::node::backup::data::ExportRequest;
@@ -40,6 +40,16 @@ impl Core<'_> {
         }
     }
 
+    /// Serves a client that keeps a copy of the metadata. That copy would be as far behind as this node.
+    fn follow_metadata(&mut self, id: RequestId, after: LogIndex) {
+        let Core { cx, state, .. } = self;
+        match state.readiness.current_until(cx) {
+            None if cx.raft.is_some() => cx.refuse_request(id, Rejection::Unconfirmed),
+            Some(until) if after >= state.watchers.last_news() => state.watchers.watch(cx, id, after, until),
+            Some(_) | None => self.queue_question(id, ReadRequest::News { after }),
+        }
+    }
+
     /// Serves a request whose sender has the rank for it.
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
         let query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
@@ -51,16 +61,7 @@ impl Core<'_> {
             RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
-            // The copy of a client would be as far behind as this node.
-            RemoteRequest::FollowMetadata { .. } if state.readiness.is_lagging_follower(cx) => {
-                cx.refuse_request(id, Rejection::Unconfirmed)
-            }
-            RemoteRequest::FollowMetadata { after }
-                if cx.raft.is_none() || after < state.watchers.last_news() =>
-            {
-                self.queue_question(id, ReadRequest::News { after })
-            }
-            RemoteRequest::FollowMetadata { after } => state.watchers.watch(cx, id, after),
+            RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
             RemoteRequest::Explain { node } => state.control.explain(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_ask(cx, id, sender, partition, epoch, request)

@@ -145,6 +145,15 @@ impl Readiness {
         !cx.leads() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
     }
 
+    /// Returns until when this node can claim that its state is current. `None` if it no longer can.
+    ///
+    /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
+    /// no proof, but may be deposed soon.
+    pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
+        let proved = if cx.leads() { cx.now } else { self.caught_up? };
+        Some(proved + lag_max(cx) * 2).filter(|until| cx.now < *until)
+    }
+
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
         if self.caught_up.is_some_and(|probed| cx.now < probed + interval(cx) * VALID_INTERVALS) {
             return Ok(());

@@ -224,6 +224,18 @@ fn follower_that_gets_no_entries_is_unfit_and_has_no_followers_of_its_metadata()
 }
 
 #[test]
+fn follower_that_its_leader_does_not_hear_sends_its_metadata_watchers_away_within_four_seconds() {
+    let mut cluster = three_nodes();
+    let [leader, unheard, _] = roles(&cluster);
+    cluster.loses = Box::new(move |to, message| to == leader && message.is_probe());
+    cluster.pass(4 * SECOND);
+    assert_eq!(cluster.nodes[&unheard].standing().unwrap().leader, Some(id(leader)));
+    let after = cluster.nodes[&unheard].indexes().unwrap().applied;
+    let reply = cluster.ask(unheard, Caller::Client, Request::FollowMetadata { after });
+    assert_eq!(reply, Reply::Rejected(Rejection::Unconfirmed));
+}
+
+#[test]
 fn probation_begins_only_when_a_candidate_stops_campaigning() {
     let mut cx = crate::node::tests::leader().core.cx;
     let mut leadership = Leadership::default();
