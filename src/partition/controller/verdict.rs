@@ -114,6 +114,12 @@ impl Controller {
             NodeState::Fenced => {
                 self.verdict_on_fenced(now, node, record, watch, (metadata, observation), life)
             }
+            // Gossip has no news of a removed member.
+            NodeState::Active | NodeState::ShuttingDown
+                if !observation.is_member && self.silence(now, watch) >= self.settings.fence_delay =>
+            {
+                Verdict::Fence(FenceReason::Left)
+            }
             NodeState::Active | NodeState::ShuttingDown => self.verdict_on_present(now, record, watch, life),
         }
     }

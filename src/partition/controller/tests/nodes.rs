@@ -268,6 +268,18 @@ fn a_removed_node_without_replicas_is_deregistered() {
 }
 
 #[test]
+fn a_removed_node_that_has_halted_is_fenced_without_gossip() {
+    let mut world = World::new(4, 8);
+    world.process(4).is_member = false;
+    world.process(4).hint = None;
+    world.pass(SECOND * 4);
+    assert!(world.active().contains(&4), "a suspended member still sends heartbeats");
+    world.process(4).speaks = false;
+    world.pass(Settings::default().fence_delay + SECOND);
+    assert_eq!((world.fences(4)[0].1, world.leads(4)), (FenceReason::Left, 0));
+}
+
+#[test]
 fn unanswered_command_is_retried_after_timeout() {
     let mut world = World::new(3, 3);
     world.die(3);
