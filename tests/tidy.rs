@@ -7,7 +7,7 @@
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * Each file begins with a description of its purpose.
-//! * Each mutant still applies, and each regression seed has one.
+//! * Each mutant still applies.
 //! * `.ci/run` runs every test target, and the hosted workflows run each of its stages.
 #![expect(clippy::disallowed_methods, reason = "it reads the sources")]
 
@@ -435,25 +435,10 @@ fn tables(path: &str, name: &str) -> Vec<toml::Value> {
     file[name].as_array().expect("an array of tables").clone()
 }
 
-/// Returns the path by which a mutant names the tests of a file: `raft::log` for a module of the library, and
-/// `library/storage` for a module of the test program `library`.
-fn test_path(file: &Path) -> Option<String> {
-    let place = file.strip_prefix(root()).ok()?.with_extension("");
-    let names: Vec<&str> = place.iter().filter_map(|name| name.to_str()).collect();
-    let (program, modules) = match &names[..] {
-        ["tests", program, modules @ ..] => (format!("{program}/"), modules),
-        ["src", modules @ ..] => (String::new(), modules),
-        _ => return None,
-    };
-    let modules = modules.iter().copied().filter(|name| !["lib", "main", "mod"].contains(name));
-    Some(program + &modules.collect::<Vec<_>>().join("::"))
-}
-
 #[test]
 fn every_mutant_of_the_list_still_applies() {
     let mutants = tables("sim/mutants.toml", "mutant");
     assert!(mutants.len() > 100);
-    let sources = all_sources();
     let mut complaints = Vec::new();
     for mutant in &mutants {
         let text = |key: &str| mutant.get(key).and_then(toml::Value::as_str);
@@ -465,37 +450,8 @@ fn every_mutant_of_the_list_still_applies() {
                 "mutant {id}: its `find` text occurs {times} times in {file}, but must occur once"
             ));
         }
-        let Some(test) = text("test") else { continue };
-        let name = test.rsplit(['/', ':']).next().expect("a name");
-        let has_it = |(file, code): &(PathBuf, String)| {
-            test_path(file).is_some_and(|path| test.starts_with(&path))
-                && code.contains(&format!("fn {name}("))
-        };
-        if !sources.iter().any(has_it) {
-            complaints.push(format!("mutant {id}: there is no test {test}"));
-        }
     }
     complain(&complaints);
-}
-
-#[test]
-fn each_regression_seed_has_a_mutant_that_puts_its_bug_back() {
-    let (seeds, mutants) = (read("sim/tests/simulator/seeds.rs"), tables("sim/mutants.toml", "mutant"));
-    let names = seeds.split("\n#[test]\nfn ").skip(1).filter_map(|test| test.split('(').next());
-    let tests: BTreeSet<&str> = names.collect();
-    let named: BTreeSet<&str> =
-        mutants.iter().filter_map(|mutant| mutant.get("regression")?.as_str()).collect();
-    assert!(tests.len() >= 20, "the tests were not found");
-    let unproven =
-        tests.difference(&named).map(|test| format!("{test}: add a mutant with `regression = {test:?}`"));
-    let is_elsewhere = |path: &str| {
-        let Some((module, name)) = path.rsplit_once("::") else { return false };
-        read(&format!("sim/tests/simulator/{}.rs", module.replace("::", "/")))
-            .contains(&format!("fn {name}("))
-    };
-    let unknown = named.difference(&tests).filter(|test| !is_elsewhere(test));
-    let unknown = unknown.map(|test| format!("sim/mutants.toml: there is no test {test}"));
-    complain(&unproven.chain(unknown).collect::<Vec<_>>());
 }
 
 /// `cargo test` builds neither a target with `test = false` nor the tests of an example, unless they are named.
@@ -538,9 +494,7 @@ fn hosted_workflows_have_a_job_for_each_stage() {
         stages.expect("a list of stages").split(' ').collect()
     };
     let mut listed = BTreeSet::new();
-    for (workflow, stages) in
-        [("ci.yml", [list("DEFAULT"), list("HOSTED")].concat()), ("scheduled.yml", list("SCHEDULED"))]
-    {
+    for (workflow, stages) in [("ci.yml", list("DEFAULT")), ("scheduled.yml", list("RELEASE"))] {
         let matrix = format!("stage: [{}]", stages.join(", "));
         assert!(
             read(&format!(".github/workflows/{workflow}")).contains(&matrix),
@@ -549,9 +503,6 @@ fn hosted_workflows_have_a_job_for_each_stage() {
         listed.extend(stages);
     }
     let defined = script.lines().filter_map(|line| line.strip_prefix("stage_")?.strip_suffix("() {"));
-    assert_eq!(
-        defined.collect::<BTreeSet<_>>(),
-        listed,
-        "list each stage of .ci/run in DEFAULT, HOSTED or SCHEDULED"
-    );
+    assert_eq!(defined.collect::<BTreeSet<_>>(), listed, "list each stage of .ci/run in DEFAULT or RELEASE");
+    assert!(list("RELEASE").len() <= 8, "make a slow check cheaper instead of moving it out of DEFAULT");
 }

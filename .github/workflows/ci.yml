@@ -1,4 +1,4 @@
-# One job for each default and hosted stage of `.ci/run`. This workflow has not run on a host yet.
+# One job for each default stage of `.ci/run`. This workflow has not run on a host yet.
 name: ci
 
 on:
@@ -17,16 +17,16 @@ jobs:
   stage:
     name: ${{ matrix.stage }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 65
     strategy:
       fail-fast: false
       matrix:
-        stage: [format, quick, processes, seeds, lint, endurance, simulations, rustdoc, sweeps, canaries, package, chapter]
+        stage: [format, quick, processes, lint, rustdoc, api, simulations, witnesses, seeds, speed]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - if: matrix.stage != 'processes' && matrix.stage != 'endurance'
+      - if: matrix.stage != 'processes'
         run: bash .ci/run ${{ matrix.stage }}
       # The tests with separate hosts create network namespaces.
-      - if: matrix.stage == 'processes' || matrix.stage == 'endurance'
+      - if: matrix.stage == 'processes'
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run ${{ matrix.stage }}

@@ -1,4 +1,4 @@
-# One job for each slow stage of `.ci/run`. This workflow has not run on a host yet.
+# One job for each stage of `.ci/run --release`, and one for new seeds. This workflow has not run on a host yet.
 name: scheduled
 
 on:
@@ -20,14 +20,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [api, browser, coverage, deny, fuzz, marks, mutants, outside, regressions, releases, soak, sqlite]
+        stage: [browser, chapter, coverage, deny, fuzz, package, releases, sqlite]
     steps:
       - uses: actions/checkout@v4
         with:
           # `releases` builds earlier commits.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - if: matrix.stage == 'outside'
+      - if: matrix.stage == 'package'
         uses: mamba-org/setup-micromamba@v2
       - run: bash .ci/run ${{ matrix.stage }}
       - if: failure() && matrix.stage == 'fuzz'
@@ -35,3 +35,10 @@ jobs:
         with:
           name: fuzz-crashes
           path: fuzz/artifacts
+  fresh:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: bash .ci/fresh 120

@@ -20,8 +20,8 @@
 //! | `raft` | three Raft members with crashes, without snapshots or membership changes | one leader per term; members apply the same entries; applied entries are durable on a quorum |
 //! | `node` | three nodes with restarts, disk errors and corrupted messages | each node's invariants; no alarm about a correct peer |
 //! | `storage` | both stores with power losses, failed syncs and bit flips | the recovered state matches a model |
-//! | `replica` | the simulation of one partition | all invariants of `rivven-sim replicas` |
-//! | `swim` | the simulation of a few SWIM members | all invariants of `rivven-sim swim --seeds N` |
+//! | `replica` | the simulation of one partition | all invariants of `rivven-sim component replicas` |
+//! | `swim` | the simulation of a few SWIM members | all invariants of `rivven-sim component swim --seeds N` |
 //! | `cluster` | the pure world; the tape determines the cluster shape and the fault plan | all invariants of that world except `liveness` |
 //!
 //! `cluster` simulates at most three seconds for each input, so use a sweep for operations and procedures.

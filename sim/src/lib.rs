@@ -46,7 +46,7 @@
 //! | | `observe`, `search` | coverage marks and recordings; `sweep` and `merge` |
 //! | | `releases`, `flight` | nodes of earlier releases; the replay of flight recordings |
 //! | `application` | | the scheduler and the API for programs that embed a node |
-//! | `components` | one for each command | the component worlds, which implement the trait `Component` |
+//! | `components` | one for each command | the component worlds, each with a function `play` for one seed |
 //! | `cli` | | the commands of the `rivven-sim` binary |
 #![warn(unused_qualifications)]
 // The documentation links to the items of all features.

@@ -30,7 +30,7 @@ pub fn directory(tree: &Path) -> PathBuf {
 }
 
 pub fn simulator(tree: &Path) -> Result<PathBuf> {
-    let arguments = "build -p rivven-sim --bin rivven-sim --release --config profile.release.opt-level=2";
+    let arguments = "build --workspace --bin rivven-sim --profile full";
     Ok(cargo(tree, arguments)?.pop().context("cargo has built no simulator")?.executable)
 }
 

@@ -1,32 +1,25 @@
-//! Lists the conditions of the library that no seed reaches, and chooses the seeds that reach all others.
+//! Lists the conditions of the library that no seed reaches.
 //!
 //! ```text
-//!   instrumented build ─► one process for each seed ─► the values that each condition took ─┬─► report
-//!                                                                                           └─► chosen seeds
+//!   instrumented build ─► one process for each seed ─► the values that each condition took ─► report
 //! ```
 //!
 //! A condition is an operand of `if`, `while`, `&&`, `||` or a match guard, or the pattern of `if let` or `let … else`. It is
 //! reached once it has been both true and false.
 //!
 //! Assertions and logging do not count. The compiler has no counters for `?`, for match arms, or for a lone comparison
-//! in a closure. The simulator links neither `config` nor the command line. About 6% of the conditions of the sans-IO
-//! layers and `storage` are unreached, and half of those of `driver` and `quic`. `--renew` writes two files:
-//!
-//! | File | Contents |
-//! |---|---|
-//! | seeds.txt | Seeds that together reach all that the sweep of the last renewal did. `.ci/run sweeps` runs them, and some fresh seeds that it prints. |
-//! | unreached.txt | Values that no seed produces but a test does, as of the last renewal. The report names that test, and still counts the condition as unreached. |
+//! in a closure. The simulator links neither `config` nor the command line.
 
 mod build;
-mod choice;
 mod condition;
 mod diff;
 mod mapping;
 mod report;
 mod runs;
 mod source;
-mod witnesses;
+mod tests;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -38,7 +31,6 @@ use crate::condition::Catalog;
 use crate::diff::Diff;
 use crate::mapping::Mapping;
 use crate::runs::{Outcome, Runner};
-use crate::witnesses::Witnesses;
 
 /// Lists the conditions of the library that never take one of their values in a sweep of all worlds.
 ///
@@ -49,17 +41,17 @@ use crate::witnesses::Witnesses;
 #[command(name = ".ci/coverage", bin_name = ".ci/coverage")]
 struct Arguments {
     /// Number of seeds of the pure world.
-    #[arg(default_value_t = 1000)]
+    #[arg(default_value_t = 3000)]
     pure: u64,
     /// Number of seeds of the turmoil world.
-    #[arg(default_value_t = 40)]
+    #[arg(default_value_t = 150)]
     turmoil: u64,
     /// Report only the lines that differ from this git revision. Fail if neither a seed nor a test reaches one.
     #[arg(long, value_name = "REVISION")]
     diff: Option<String>,
-    /// Write sim/seeds.txt. Also run the library's tests, and write sim/unreached.txt.
+    /// Also run the library's tests, and name one for each unreached condition. --diff does that, too.
     #[arg(long)]
-    renew: bool,
+    tests: bool,
     /// Fail if a larger share of the conditions of the sans-IO layers and of `storage` is unreached.
     #[arg(long, value_name = "PERCENT", conflicts_with = "diff")]
     at_most: Option<usize>,
@@ -99,12 +91,9 @@ fn run(arguments: &Arguments) -> Result<bool> {
     let reached = outcomes.iter().flat_map(|outcome| &outcome.branches).copied().collect();
     let failed: Vec<&&Outcome> = outcomes.iter().filter(|outcome| !outcome.has_passed).collect();
 
-    if arguments.renew {
-        write(&tree.join("sim/seeds.txt"), &choice::list(&seeds))?;
-        write(&tree.join(witnesses::FILE), &Witnesses::find(&tree, &catalog, &reached)?.to_string())?;
-    }
-    let witnesses = Witnesses::parse(&read(&tree.join(witnesses::FILE))?);
-    let report = report::Report::new(&catalog, &reached, &witnesses, diff.as_ref());
+    let runs_tests = arguments.tests || diff.is_some();
+    let tests = if runs_tests { tests::find(&tree, &catalog, &reached)? } else { BTreeMap::new() };
+    let report = report::Report::new(&catalog, &reached, &tests, diff.as_ref());
     print!("{report}");
     for outcome in &failed {
         println!("FAILED: rivven-sim {}", outcome.arguments);
@@ -121,7 +110,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
         return Ok(false);
     }
     if diff.is_some() && !report.is_covered() {
-        println!("FAILED: each condition with NO TEST needs a seed or a test");
+        println!("FAILED: each condition above needs a seed or a test");
         return Ok(false);
     }
     Ok(failed.is_empty())

@@ -5,7 +5,6 @@ use std::fmt;
 
 use crate::condition::{Branch, Catalog};
 use crate::diff::Diff;
-use crate::witnesses::Witnesses;
 
 /// The modules above `storage`. They use threads, sockets and files, which the worlds replace.
 const WITH_IO: [&str; 4] = ["config", "driver", "quic", "testing"];
@@ -31,7 +30,7 @@ impl<'a> Report<'a> {
     pub fn new(
         catalog: &'a Catalog,
         reached: &BTreeSet<Branch>,
-        witnesses: &Witnesses,
+        tests: &BTreeMap<Branch, String>,
         diff: Option<&Diff>,
     ) -> Report<'a> {
         let mut report = Report::default();
@@ -41,7 +40,7 @@ impl<'a> Report<'a> {
                 continue;
             }
             let tests: Option<BTreeSet<&str>> =
-                missing.iter().map(|Branch(_, value)| witnesses.of(condition, *value)).collect();
+                missing.iter().map(|branch| tests.get(branch).map(String::as_str)).collect();
             let counts = Counts {
                 conditions: 1,
                 unreached: (!missing.is_empty()).into(),
@@ -53,9 +52,9 @@ impl<'a> Report<'a> {
                 [Branch(_, value)] => value.to_string(),
                 _ => "evaluated".to_owned(),
             };
-            let tests = tests.map_or("NO TEST".to_owned(), |tests| Vec::from_iter(tests).join(", "));
+            let tests = tests.map(|tests| format!("  # {}", Vec::from_iter(tests).join(", "))).unwrap_or_default();
             report.lines.push(format!(
-                "{}:{}: never {never} in {}  # {tests}",
+                "{}:{}: never {never} in {}{tests}",
                 place.file, place.start.line, condition.name
             ));
         }
@@ -94,15 +93,11 @@ impl fmt::Display for Report<'_> {
         for line in &self.lines {
             writeln!(f, "{line}")?;
         }
-        writeln!(
-            f,
-            "\n{:<20} {:>10} {:>10} {:>7} {:>8}",
-            "module", "conditions", "unreached", "share", "no test"
-        )?;
+        writeln!(f, "\n{:<20} {:>10} {:>10} {:>7}", "module", "conditions", "unreached", "share")?;
         let sums = [(&"sans-IO and storage", &self.core), (&"all", &self.all)];
-        for (name, Counts { conditions, unreached, untested }) in self.modules.iter().chain(sums) {
+        for (name, Counts { conditions, unreached, .. }) in self.modules.iter().chain(sums) {
             let share = 100.0 * *unreached as f64 / *conditions.max(&1) as f64;
-            writeln!(f, "{name:<20} {conditions:>10} {unreached:>10} {share:>6.1}% {untested:>8}")?;
+            writeln!(f, "{name:<20} {conditions:>10} {unreached:>10} {share:>6.1}%")?;
         }
         Ok(())
     }
@@ -123,12 +118,12 @@ mod tests {
         let catalog = Catalog(["src/raft/a.rs", "src/wire.rs", "src/quic/a.rs"].map(condition).into());
         let reached = [Branch(0, true), Branch(0, false), Branch(1, false)].into();
         let report =
-            Report::new(&catalog, &reached, &Witnesses::parse("src/wire.rs\nf: it is true  # t"), None);
+            Report::new(&catalog, &reached, &[(Branch(1, true), "t".to_owned())].into(), None);
         assert_eq!(
             report.lines,
             [
                 "src/wire.rs:7: never true in f: it  # t",
-                "src/quic/a.rs:7: never evaluated in f: it  # NO TEST"
+                "src/quic/a.rs:7: never evaluated in f: it"
             ]
         );
         assert!(report.is_within(50));

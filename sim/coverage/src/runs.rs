@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,6 @@ use crate::mapping::Mapping;
 pub struct Outcome {
     pub arguments: String,
     pub has_passed: bool,
-    pub took: Duration,
     pub branches: BTreeSet<Branch>,
 }
 
@@ -34,7 +32,7 @@ pub fn seeds(pure: u64, turmoil: u64) -> Vec<String> {
 /// Returns the arguments that run the component worlds.
 pub fn components(tree: &Path) -> Result<Vec<String>> {
     let text = crate::read(&tree.join("sim/components.txt"))?;
-    Ok(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect())
+    Ok(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| format!("component {line}")).collect())
 }
 
 pub struct Runner<'a> {
@@ -83,7 +81,6 @@ impl Runner<'_> {
 
     fn run_one(&self, line: &str, result: &Path) -> Result<()> {
         let scratch = result.with_extension("profraw");
-        let began = Instant::now();
         let status = Command::new(self.program)
             .current_dir(self.tree)
             .args(line.split_whitespace())
@@ -92,7 +89,6 @@ impl Runner<'_> {
             .stderr(Stdio::null())
             .status()
             .with_context(|| format!("cannot start {}", self.program.display()))?;
-        let took = began.elapsed();
         status
             .code()
             .with_context(|| format!("`{} {line}` has ended with {status}", self.program.display()))?;
@@ -100,7 +96,7 @@ impl Runner<'_> {
             eprintln!("`{line}` has failed");
         }
         let branches = self.mapping.taken(&scratch, self.catalog)?;
-        let outcome = Outcome { arguments: line.to_owned(), has_passed: status.success(), took, branches };
+        let outcome = Outcome { arguments: line.to_owned(), has_passed: status.success(), branches };
         // An interruption must not leave half a result.
         crate::write(&scratch, &serde_json::to_string(&outcome)?)?;
         fs::rename(&scratch, result).with_context(|| format!("cannot write {}", result.display()))

@@ -1,4 +1,4 @@
-//! One node in a process of its own, for `rivven-sim releases`.
+//! One node in a process of its own, for `rivven-sim dev releases`.
 //!
 //! The simulator compiles this program with the library of an earlier release, and lets it take part in simulated clusters.
 //! The flags `first_release` (0.1.0), `unversioned` (before 0.1.2) and `unrestricted` (before 0.1.3) exclude the methods that those

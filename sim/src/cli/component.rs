@@ -4,10 +4,28 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use rivven_cluster::primitives::lock;
-use rivven_sim::components::{Component, Counts};
+use rivven_sim::components::{Counts, Outcome};
 use rivven_sim::kit::search::{each_seed, processors};
 
-use super::hunt::one_by_one;
+use super::hunt::first_failure;
+
+/// A world whose runs are determined by a seed alone.
+pub struct Component<'a> {
+    /// The arguments of `component` that run it.
+    pub command: &'a str,
+    /// Runs one seed, and prints what happens if asked to.
+    pub play: &'a (dyn Fn(u64, bool) -> Outcome + Sync),
+    /// Number of seeds that are run by default.
+    pub seeds: u64,
+    /// Number of seeds that together must reach every coverage mark.
+    pub covering_seeds: u64,
+}
+
+impl<'a> Component<'a> {
+    pub fn new(command: &'a str, play: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
+        Component { command, play, seeds: 1000, covering_seeds: 500 }
+    }
+}
 
 /// The arguments that all component worlds share.
 #[derive(clap::Args)]
@@ -35,13 +53,13 @@ impl Seeds {
         self.seeds.is_some() || self.jobs.is_some() || self.hunt.is_some() || self.narrate
     }
 
-    /// Runs the seeds, by default `seeds` of them. Returns whether all invariants held.
-    pub fn run(&self, world: &dyn Component, seeds: u64) -> Result<bool, String> {
-        let (from, seeds) = (self.seed, self.seeds.or(self.hunt.flatten()).unwrap_or(seeds));
+    /// Runs the seeds. Returns whether all invariants held.
+    pub fn run(&self, world: &Component<'_>) -> Result<bool, String> {
+        let (from, seeds) = (self.seed, self.seeds.or(self.hunt.flatten()).unwrap_or(world.seeds));
         // Panics are reported as violations, so they are not printed.
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {
-            let outcome = world.play(from, true);
+            let outcome = (world.play)(from, true);
             if outcome.trace != 0 {
                 println!("trace-hash: {:016x}", outcome.trace);
             }
@@ -49,12 +67,12 @@ impl Seeds {
         }
         let range = super::seed_range(from, seeds)?;
         if self.hunt.is_some() {
-            return one_by_one(from, seeds, |seed| world.play(seed, false).violation);
+            return first_failure(range, |seed| (world.play)(seed, false).violation).print();
         }
         let began = Instant::now();
         let found = Mutex::new((Counts::default(), Vec::new()));
         each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
-            let outcome = world.play(seed, false);
+            let outcome = (world.play)(seed, false);
             let mut found = lock(&found);
             found.0.absorb(&outcome.marks);
             found.1.extend(outcome.violation.map(|text| (seed, text)));
@@ -67,7 +85,7 @@ impl Seeds {
         }
         println!("{seeds} seeds in {:.1} s", began.elapsed().as_secs_f64());
         let idle: Vec<&str> = marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        let is_covered = idle.is_empty() || seeds < world.covering_seeds();
+        let is_covered = idle.is_empty() || seeds < world.covering_seeds;
         if !is_covered {
             println!("never happened: {}", idle.join(", "));
         }
@@ -75,10 +93,10 @@ impl Seeds {
     }
 }
 
-fn report(world: &dyn Component, broken: &[(u64, String)]) -> bool {
+fn report(world: &Component<'_>, broken: &[(u64, String)]) -> bool {
     for (seed, text) in broken {
         println!("seed {seed}: {text}");
-        println!("  replay: {} {} --narrate --seed {seed}", super::cargo_run(), world.command());
+        println!("  replay: {} component {} --narrate --seed {seed}", super::cargo_run(), world.command);
     }
     println!("{}", if broken.is_empty() { "no violation" } else { "VIOLATED" });
     broken.is_empty()

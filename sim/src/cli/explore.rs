@@ -1,10 +1,10 @@
 //! `explore`: tries every order of events in a small world.
 
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
-use super::hunt::one_by_one;
+use super::hunt::first_failure;
 
 /// The arguments of `explore`.
 #[derive(clap::Args)]
@@ -29,6 +29,12 @@ pub struct Arguments {
     /// Stop at the first violation, and print it as one line of JSON.
     #[arg(long)]
     hunt: bool,
+    /// With --hunt, the first of the built-in sets of limits to explore, counted from 1.
+    #[arg(long, default_value_t = 1, requires = "hunt", value_parser = clap::value_parser!(u64).range(1..))]
+    from: u64,
+    /// With --hunt, the maximum number of sets of limits.
+    #[arg(long, requires = "hunt")]
+    seeds: Option<u64>,
 }
 
 /// A small world.
@@ -62,11 +68,13 @@ fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
     world: impl Fn(B) -> W,
 ) -> Result<bool, String> {
     if arguments.hunt {
-        let count = u64::try_from(budgets.len()).map_err(|error| error.to_string())?;
-        return one_by_one(1, count, |number| {
+        let end =
+            arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX)).min(to_u64(budgets.len()) + 1);
+        let found = first_failure(arguments.from.min(end)..end, |number| {
             let place = to_usize(number - 1);
             explore(&world(budgets[place]), arguments.states).violation.map(|(_, text)| text)
         });
+        return found.print();
     }
     let mut is_clean = true;
     for budget in budgets {

@@ -1,20 +1,18 @@
 //! `hunt`: finds the first seed that fails, shrinks it, and prints one line of JSON for scripts.
 
+use core::ops::Range;
 use core::time::Duration;
-use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use rivven_cluster::primitives::lock;
-use rivven_sim::checkers::Rule;
 use rivven_sim::cluster::search::shrink::shrink;
 use rivven_sim::cluster::search::sweep::{Order, sweep};
-use rivven_sim::kit::faults::FaultKind;
-use rivven_sim::kit::search::processors;
-use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::world::{Options, run as run_scenario};
+use rivven_sim::scenario::Scenario;
+use rivven_sim::world::{self, Options};
 use serde::{Deserialize, Serialize};
+
+use super::sweep::Selection;
 
 /// The arguments of `hunt`.
 #[derive(clap::Args)]
@@ -22,30 +20,14 @@ pub struct Arguments {
     /// Maximum number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// First seed.
-    #[arg(long, default_value_t = 1)]
-    from: u64,
-    /// World to run the seeds in.
-    #[arg(long, default_value_t = WorldKind::Pure)]
-    world: WorldKind,
-    /// Do not inject this kind of fault; may be repeated.
-    #[arg(long, value_name = "KIND")]
-    without: Vec<FaultKind>,
-    /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
-    #[arg(long, value_name = "KIND")]
-    only: Vec<FaultKind>,
-    /// Run only seeds whose state is in a database.
-    #[arg(long)]
-    on_disk: bool,
-    /// Do not check this invariant; may be repeated.
-    #[arg(long, value_name = "INVARIANT")]
-    ignore: Vec<Rule>,
+    #[command(flatten)]
+    selection: Selection,
+    /// Run the cluster and the fault plan of this scenario file with each seed.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["world", "nodes", "without", "only", "on_disk"])]
+    plan: Option<PathBuf>,
     /// Maximum number of runs to spend on shrinking; 0 disables shrinking.
     #[arg(long, default_value_t = 300)]
     runs: u64,
-    /// Number of runs in parallel. The default is the number of CPUs.
-    #[arg(long)]
-    jobs: Option<usize>,
 }
 
 /// Result of a hunt.
@@ -66,80 +48,78 @@ pub struct HuntResult {
     pub shrink_seconds: f64,
     /// Number of faults in the shrunk plan.
     pub faults: Option<usize>,
-    /// The shrunk scenario.
+    /// The scenario that fails, after any shrinking.
     pub scenario: Option<Scenario>,
 }
 
 /// Runs seeds until one fails. Returns whether none did.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    super::seed_range(arguments.from, 1)?;
-    let order = Order {
-        world: arguments.world,
-        from: arguments.from,
-        // Skipped seeds do not count.
-        seeds: arguments.seeds.saturating_mul(if arguments.only.is_empty() && !arguments.on_disk {
-            1
-        } else {
-            1000
-        }),
-        shard: (1, 1),
-        jobs: arguments.jobs.unwrap_or_else(processors),
-        without: arguments.without.iter().copied().collect::<BTreeSet<_>>(),
-        only: arguments.only.iter().copied().collect::<BTreeSet<_>>(),
-        ignored: arguments.ignore.iter().copied().collect::<BTreeSet<_>>(),
-        only_on_disk: arguments.on_disk,
-        stops_at_violation: true,
-        has_hashes: false,
-    };
+    let order = Order { stops_at_violation: true, ..arguments.selection.order(arguments.seeds)? };
+    let options = || Options { is_untraced: true, ..arguments.selection.variation.options() };
+    let play = |scenario: &Scenario| world::run(scenario, options());
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
-    let failed: Mutex<Vec<Scenario>> = Mutex::new(Vec::new());
-    let (started, played) = (Instant::now(), AtomicU64::new(0));
-    let summary = sweep(&order, |scenario, report| {
-        if report.violation.is_some() {
-            lock(&failed).push(scenario.clone());
+    let mut found = match &arguments.plan {
+        None => among_seeds(order),
+        Some(path) => {
+            let plan = super::load(path)?;
+            let seeds = super::seed_range(order.from, order.seeds)?;
+            let fails = |seed| Some(play(&Scenario { seed, ..plan.clone() }).violation?.rule.to_string());
+            let found = first_failure(seeds, fails);
+            HuntResult { scenario: found.seed.map(|seed| Scenario { seed, ..plan }), ..found }
         }
-        played.fetch_add(1, Ordering::Relaxed) + 1 < arguments.seeds
-    });
-    let (seconds, processor_seconds) = (started.elapsed().as_secs_f64(), processor_seconds());
-    let first = summary.violations.first();
-    let scenario = lock(&failed).iter().min_by_key(|scenario| scenario.seed).cloned();
-    let play = |scenario: &Scenario| {
-        let ignored = order.ignored.clone();
-        run_scenario(scenario, Options { ignored, ..Options::default() })
     };
     let started = Instant::now();
-    let shrunk =
-        scenario.filter(|_| arguments.runs > 0).and_then(|scenario| shrink(&scenario, arguments.runs, &play));
-    let found = HuntResult {
+    if let Some(scenario) = found.scenario.as_ref().filter(|_| arguments.runs > 0)
+        && let Some(shrunk) = shrink(scenario, arguments.runs, &play)
+    {
+        found.faults = Some(shrunk.scenario.faults.len());
+        found.scenario = Some(shrunk.scenario);
+        found.shrink_seconds = started.elapsed().as_secs_f64();
+    }
+    found.print()
+}
+
+fn among_seeds(order: Order) -> HuntResult {
+    let (started, played) = (Instant::now(), AtomicU64::new(0));
+    // Skipped seeds do not count.
+    let skips = order.only_on_disk || !order.only.is_empty();
+    let range = Order { seeds: order.seeds.saturating_mul(if skips { 1000 } else { 1 }), ..order.clone() };
+    let summary = sweep(&range, |_, _| played.fetch_add(1, Ordering::Relaxed) + 1 < order.seeds);
+    let first = summary.violations.first();
+    HuntResult {
         seeds: summary.seeds,
         seed: first.map(|(seed, _)| *seed),
         rule: first.map(|(_, violation)| violation.rule.to_string()),
-        seconds,
-        processor_seconds,
-        shrink_seconds: started.elapsed().as_secs_f64(),
-        faults: shrunk.as_ref().map(|shrunk| shrunk.scenario.faults.len()),
-        scenario: shrunk.map(|shrunk| shrunk.scenario),
-    };
-    println!("{}", serde_json::to_string(&found).map_err(|error| error.to_string())?);
-    Ok(found.seed.is_none())
+        seconds: started.elapsed().as_secs_f64(),
+        processor_seconds: processor_seconds(),
+        scenario: first
+            .map(|(seed, _)| Scenario::draw_sized(*seed, order.world, order.nodes, &order.without)),
+        ..HuntResult::default()
+    }
 }
 
-/// Finds the first failing seed of a world that has no fault plan. `play` returns the violation of a seed.
-pub fn one_by_one(from: u64, seeds: u64, play: impl Fn(u64) -> Option<String>) -> Result<bool, String> {
+/// Runs seeds one by one until one fails. `play` returns the violation of a seed.
+pub fn first_failure(seeds: Range<u64>, play: impl Fn(u64) -> Option<String>) -> HuntResult {
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
-    let found = (from..from + seeds).find_map(|seed| play(seed).map(|text| (seed, text)));
-    let catch = HuntResult {
-        seeds: found.as_ref().map_or(seeds, |(seed, _)| seed - from + 1),
+    let found = seeds.clone().find_map(|seed| play(seed).map(|text| (seed, text)));
+    HuntResult {
+        seeds: found.as_ref().map_or(seeds.end, |(seed, _)| seed + 1) - seeds.start,
         seed: found.as_ref().map(|(seed, _)| *seed),
         rule: found.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),
         seconds: began.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
         ..HuntResult::default()
-    };
-    println!("{}", serde_json::to_string(&catch).map_err(|error| error.to_string())?);
-    Ok(catch.seed.is_none())
+    }
+}
+
+impl HuntResult {
+    /// Prints the result as one line of JSON. Returns whether no seed has failed.
+    pub fn print(&self) -> Result<bool, String> {
+        println!("{}", serde_json::to_string(self).map_err(|error| error.to_string())?);
+        Ok(self.seed.is_none())
+    }
 }
 
 /// Returns the CPU time of this process in seconds.

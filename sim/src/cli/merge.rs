@@ -10,6 +10,9 @@ pub struct Arguments {
     /// Files written by `sweep --shard I/N --save FILE`, one for each shard.
     #[arg(required = true)]
     files: Vec<PathBuf>,
+    /// Also print how often each fault, coverage mark, invariant and exemption has applied.
+    #[arg(long)]
+    tables: bool,
 }
 
 /// Combines the shards, and evaluates them as one sweep.
@@ -24,6 +27,6 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     for (seed, violation) in &summary.violations {
         println!("seed {seed}: VIOLATION {violation}");
     }
-    super::sweep::print(&summary, order.world, took);
+    super::sweep::print(&summary, &order, took, arguments.tables);
     Ok(summary.is_clean(order.world))
 }

@@ -12,21 +12,26 @@ pub mod replicas;
 pub mod report;
 pub mod run;
 pub mod shrink;
+mod source;
 pub mod sweep;
 pub mod swim;
+pub mod worlds;
 
 use std::path::Path;
 
 use rivven_sim::checkers::Rule;
-use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::Scenario;
+
+/// Returns the source tree from which this binary was built.
+fn project() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
+}
 
 /// Returns the current commit of the source tree from which this binary was built, if that tree still exists.
 pub fn commit() -> String {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = std::process::Command::new("git")
         .arg("-C")
-        .arg(root)
+        .arg(project())
         .args(["describe", "--always", "--exclude=*", "--dirty=, and changed since"])
         .output();
     let output = output.ok().filter(|output| output.status.success());
@@ -69,16 +74,9 @@ fn write_if_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Formats the `--without` and `--ignore` flags for a replay command.
-pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
-    let without = without.iter().map(|kind| format!(" --without {kind}"));
-    without.chain(ignored.iter().map(|rule| format!(" --ignore {rule}"))).collect()
-}
-
-/// Returns the command that runs a seed again.
-pub fn replay(scenario: &Scenario) -> String {
-    let (seed, world) = (scenario.seed, scenario.world);
-    format!("{} run --seed {seed} --world {world}", cargo_run())
+/// Formats the `--ignore` flags for a replay command.
+fn ignore_flags(ignored: &[Rule]) -> String {
+    ignored.iter().map(|rule| format!(" --ignore {rule}")).collect()
 }
 
 /// Returns the start of a command that runs this program. It keeps the profile, because another one takes minutes to build.

@@ -67,7 +67,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             upgraded.fetch_add(1, Ordering::Relaxed);
             if let Some(violation) = run_scenario(&scenario, options).violation {
                 println!("{commit}, seed {seed}: VIOLATION {violation}");
-                println!("  replay: rivven-sim releases --release {commit} --from {seed} --seeds 1");
+                println!("  replay: rivven-sim dev releases --release {commit} --from {seed} --seeds 1");
                 lock(&failed).push(seed);
             }
             true
@@ -82,7 +82,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 
 /// Builds the program that runs a node of a release, unless it is there.
 fn build(commit: &str) -> Result<Release, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."));
+    let root = super::project();
     let folder = root.join("target/releases").join(commit);
     let tree = folder.join("tree");
     if !tree.join("Cargo.toml").exists() {

@@ -1,9 +1,9 @@
 //! `replicas`: tests the replication of one partition under random faults.
 
-use rivven_sim::components::replicas::Replicas;
+use rivven_sim::components::replicas::play;
 use rivven_sim::components::replicas::scenarios::SCENARIOS;
 
-use super::component::Seeds;
+use super::component::{Component, Seeds};
 
 /// The arguments of `replicas`.
 #[derive(clap::Args)]
@@ -22,7 +22,12 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match &arguments.scenario {
         Some(name) => act(name, arguments.seeds.narrate),
-        None => arguments.seeds.run(&Replicas { steps: arguments.steps }, 10_000),
+        None => arguments.seeds.run(&Component {
+            command: &format!("replicas --steps {}", arguments.steps),
+            play: &|seed, narrates| play(seed, arguments.steps, narrates),
+            seeds: 10_000,
+            covering_seeds: 1_000_000_u64.div_ceil(arguments.steps),
+        }),
     }
 }
 

@@ -1,32 +1,22 @@
 //! `run` and `replay`: run one scenario, and print its faults, its result and its trace hash.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use rivven_sim::checkers::Rule;
-use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::kit::trace::{TRACE_FORMAT, Trace};
-use rivven_sim::scenario::{Scenario, WorldKind};
+use rivven_sim::scenario::Scenario;
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options, Report};
+
+use super::source::Source;
 
 /// The arguments of `run`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Seed of the run.
-    #[arg(long)]
-    seed: u64,
-    /// World to run in. The default is the world in the --plan file, or else `pure`.
-    #[arg(long)]
-    world: Option<WorldKind>,
-    /// Take the cluster shape and the fault plan from this scenario file instead of deriving them from the seed.
-    #[arg(long, value_name = "FILE")]
-    plan: Option<PathBuf>,
-    /// Do not inject this kind of fault; may be repeated.
-    #[arg(long, value_name = "KIND")]
-    without: Vec<FaultKind>,
+    #[command(flatten)]
+    source: Source,
     /// Write the scenario to this file, so that you can edit it and `replay` it.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -42,6 +32,9 @@ pub struct ReplayArguments {
     file: Option<PathBuf>,
     #[command(flatten)]
     flight: super::flight::FlightArguments,
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
+    ignore: Vec<Rule>,
     #[command(flatten)]
     outputs: Outputs,
 }
@@ -55,36 +48,18 @@ struct Outputs {
     /// Write the client requests and their outcomes to this file, one JSON object per line.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Do not check this invariant; may be repeated.
-    #[arg(long, value_name = "INVARIANT")]
-    ignore: Vec<Rule>,
     /// Has no effect: every violation fails the run.
     #[arg(long = "strict", hide = true)]
     _strict: bool,
 }
 
 /// Runs one seed.
-pub fn run(arguments: Arguments) -> Result<bool, String> {
-    let flags = super::flags(&arguments.without, &arguments.outputs.ignore);
-    let without: BTreeSet<FaultKind> = arguments.without.into_iter().collect();
-    let scenario = match &arguments.plan {
-        None => Scenario::draw_without(arguments.seed, arguments.world.unwrap_or(WorldKind::Pure), &without),
-        Some(path) => {
-            let mut scenario = super::load(path)?;
-            scenario.seed = arguments.seed;
-            scenario.world = arguments.world.unwrap_or(scenario.world);
-            scenario.faults.retain(|window| !without.contains(&window.fault.kind()));
-            scenario
-        }
-    };
-    if let Some(path) = &arguments.save {
+pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, String> {
+    let scenario = source.scenario()?;
+    if let Some(path) = &save {
         super::save(path, &scenario.to_text())?;
     }
-    let mut replay = super::replay(&scenario);
-    if let Some(path) = &arguments.plan {
-        replay = format!("{replay} --plan {}", path.display());
-    }
-    play(&scenario, arguments.outputs, &format!("{replay}{flags}"))
+    play(&scenario, &source.variation.ignore, &outputs, &source.replay(&scenario))
 }
 
 /// Runs a scenario file, or replays a flight.
@@ -94,9 +69,9 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
         return Ok(super::flight::play(path, &arguments.flight, trace)?.0);
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
-    let flags = super::flags(&[], &arguments.outputs.ignore);
+    let flags = super::ignore_flags(&arguments.ignore);
     let replay = format!("{} replay {}{flags}", super::cargo_run(), file.display());
-    play(&super::load(file)?, arguments.outputs, &replay)
+    play(&super::load(file)?, &arguments.ignore, &arguments.outputs, &replay)
 }
 
 fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
@@ -104,9 +79,9 @@ fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String
     Ok(Some(Box::new(create(path)?)))
 }
 
-fn play(scenario: &Scenario, outputs: Outputs, replay: &str) -> Result<bool, String> {
-    let trace = trace_file(&outputs)?;
-    let ignored = outputs.ignore.into_iter().collect();
+fn play(scenario: &Scenario, ignored: &[Rule], outputs: &Outputs, replay: &str) -> Result<bool, String> {
+    let trace = trace_file(outputs)?;
+    let ignored = ignored.iter().copied().collect();
     let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
     if let Some(path) = &outputs.history {
         let mut file = create(path)?;

@@ -1,37 +1,32 @@
-//! `shrink`: reduces a failing scenario to a minimal one, and prints it as a regression test.
+//! `shrink`: reduces a failing scenario to a minimal one.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
 use std::path::PathBuf;
 
-use rivven_sim::checkers::Rule;
-use rivven_sim::cluster::search::shrink::{as_test, blame, shrink};
-use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::world::{Options, run as run_scenario};
+use rivven_sim::cluster::search::shrink::{Shrunk, blame, shrink_in_parallel};
+use rivven_sim::kit::search::processors;
+use rivven_sim::scenario::Scenario;
+use rivven_sim::world::{self, Options};
+
+use super::source::Source;
 
 /// The arguments of `shrink`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Failing seed.
-    #[arg(long, required_unless_present = "file")]
-    seed: Option<u64>,
-    /// World in which the seed fails.
-    #[arg(long, default_value_t = WorldKind::Pure)]
-    world: WorldKind,
-    /// Failing scenario file, instead of a seed.
-    #[arg(long, alias = "plan", conflicts_with = "seed")]
-    file: Option<PathBuf>,
-    /// Write the shrunk scenario to this file.
+    #[command(flatten)]
+    source: Source,
+    /// Write the smallest scenario so far to this file. The default is shrunk-SEED.json.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Do not check this invariant; may be repeated.
-    #[arg(long, value_name = "INVARIANT")]
-    ignore: Vec<Rule>,
     /// Has no effect: every violation fails the run.
     #[arg(long = "strict", hide = true)]
     _strict: bool,
     /// Maximum number of runs to spend on shrinking.
     #[arg(long, default_value_t = 1000)]
     runs: u64,
+    /// Number of runs in parallel, which does not change the result. The default is the number of CPUs.
+    #[arg(long)]
+    jobs: Option<usize>,
     /// Also show for each fault of the original plan whether the run still fails without it.
     #[arg(long)]
     blame: bool,
@@ -39,19 +34,22 @@ pub struct Arguments {
 
 /// Shrinks a scenario and prints the result.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let scenario = match (&arguments.file, arguments.seed) {
-        (Some(path), _) => super::load(path)?,
-        (None, Some(seed)) => Scenario::draw(seed, arguments.world),
-        (None, None) => return Err("specify a seed or a scenario file".to_owned()),
+    let (scenario, variation) = (arguments.source.scenario()?, &arguments.source.variation);
+    let path = arguments.save.clone().unwrap_or_else(|| format!("shrunk-{}.json", scenario.seed).into());
+    let play =
+        |scenario: &Scenario| world::run(scenario, Options { is_untraced: true, ..variation.options() });
+    let saved = RefCell::new(Ok(()));
+    let keep = |best: &Shrunk| {
+        eprintln!("run {}: {}", best.runs, size(&best.scenario));
+        *saved.borrow_mut() = super::save(&path, &best.scenario.to_text());
+        saved.borrow().is_ok()
     };
-    let ignored: BTreeSet<Rule> = arguments.ignore.iter().copied().collect();
-    let play = |scenario: &Scenario| {
-        run_scenario(scenario, Options { ignored: ignored.clone(), is_untraced: true, ..Options::default() })
-    };
-    let Some(shrunk) = shrink(&scenario, arguments.runs, &play) else {
+    let jobs = arguments.jobs.unwrap_or_else(processors);
+    let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &play, &keep) else {
         println!("no violation: there is nothing to shrink");
         return Ok(true);
     };
+    saved.into_inner()?;
     if arguments.blame {
         for (window, violation) in blame(&scenario, &play) {
             let is_same = violation.is_some_and(|violation| violation.rule == shrunk.violation.rule);
@@ -60,22 +58,15 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
     }
     println!("VIOLATION {}", shrunk.violation);
-    println!(
-        "{} of {} faults are left after {} runs, {} nodes, {} clients:",
-        shrunk.scenario.faults.len(),
-        scenario.faults.len(),
-        shrunk.runs,
-        shrunk.scenario.shape.nodes,
-        shrunk.scenario.shape.clients
-    );
+    println!("after {} runs, {} are left of {}:", shrunk.runs, size(&shrunk.scenario), size(&scenario));
     for window in &shrunk.scenario.faults {
         println!("  {:>6} to {:>6} ms  {}", window.begins, window.ends, window.fault);
     }
-    println!("\n{}", as_test(&shrunk));
-    if let Some(path) = &arguments.save {
-        super::save(path, &shrunk.scenario.to_text())?;
-        let flags = super::flags(&[], &arguments.ignore);
-        println!("replay: {} replay {}{flags}", super::cargo_run(), path.display());
-    }
+    let flags = super::ignore_flags(&variation.ignore);
+    println!("replay: {} replay {}{flags}", super::cargo_run(), path.display());
     Ok(false)
+}
+
+fn size(Scenario { faults, shape, .. }: &Scenario) -> String {
+    format!("{} faults, {} nodes, {} clients", faults.len(), shape.nodes, shape.clients)
 }

@@ -1,7 +1,6 @@
 //! `sweep`: runs many seeds, and prints their violations, speed and coverage.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,118 +16,117 @@ use rivven_sim::kit::search::processors;
 use rivven_sim::kit::trace::TRACE_FORMAT;
 use rivven_sim::scenario::WorldKind;
 
+use super::source::Variation;
+
 /// The arguments of `sweep`.
-#[derive(clap::Args)]
+#[derive(clap::Parser)]
 pub struct Arguments {
     /// Number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// First seed.
-    #[arg(long, default_value_t = 1)]
-    from: u64,
-    /// World to run the seeds in.
-    #[arg(long, default_value_t = WorldKind::Pure)]
-    world: WorldKind,
-    /// Number of runs in parallel. The default is the number of CPUs.
-    #[arg(long)]
-    jobs: Option<usize>,
+    #[command(flatten)]
+    selection: Selection,
     /// Run only shard I of N (counted from 1), to divide a sweep among hosts.
     #[arg(long, value_name = "I/N", value_parser = parse_shard, default_value = "1/1")]
     shard: (u64, u64),
     /// Stop after this many minutes, even if seeds remain.
+    #[arg(long, value_parser = parse_minutes)]
+    minutes: Option<Duration>,
+    /// Print the trace hash of each seed.
     #[arg(long)]
-    minutes: Option<u64>,
-    /// Do not inject this kind of fault; may be repeated.
-    #[arg(long, value_name = "KIND")]
-    without: Vec<FaultKind>,
+    hashes: bool,
+    /// Also print how often each fault, coverage mark, invariant and exemption has applied.
+    #[arg(long)]
+    tables: bool,
+    /// Write the result to this file, for `merge`.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+}
+
+/// The arguments that `sweep` and `hunt` share.
+#[derive(clap::Args)]
+pub struct Selection {
+    /// First seed.
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+    #[command(flatten)]
+    pub variation: Variation,
     /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
     #[arg(long, value_name = "KIND")]
     only: Vec<FaultKind>,
     /// Run only seeds whose state is in a database.
     #[arg(long)]
     on_disk: bool,
-    /// Print the trace hash of each seed.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
-    hashes: bool,
-    /// Do not check this invariant; may be repeated.
-    #[arg(long, value_name = "INVARIANT")]
-    ignore: Vec<Rule>,
-    /// Write the result to this file, for `merge`.
-    #[arg(long, value_name = "FILE")]
-    save: Option<PathBuf>,
+    jobs: Option<usize>,
 }
 
-impl Arguments {
-    /// Returns the arguments of a short sweep, which runs if no command is given.
-    pub fn short() -> Arguments {
-        Arguments {
-            on_disk: false,
-            seeds: 100,
-            from: 1,
-            world: WorldKind::Pure,
-            jobs: None,
-            shard: (1, 1),
-            minutes: None,
-            without: Vec::new(),
-            only: Vec::new(),
-            hashes: false,
-            ignore: Vec::new(),
-            save: None,
+impl Selection {
+    /// Returns the order for a number of seeds.
+    pub fn order(&self, seeds: u64) -> Result<Order, String> {
+        super::seed_range(self.from, 1)?;
+        self.variation.check()?;
+        let world = self.variation.world();
+        if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {
+            return Err(format!("the {world} world has no fault {kind}; choose another --world"));
         }
+        Ok(Order {
+            world,
+            from: self.from,
+            seeds,
+            shard: (1, 1),
+            jobs: self.jobs.unwrap_or_else(processors),
+            nodes: self.variation.nodes,
+            without: self.variation.without(),
+            only: self.only.iter().copied().collect(),
+            ignored: self.variation.options().ignored,
+            only_on_disk: self.on_disk,
+            stops_at_violation: false,
+            has_hashes: false,
+        })
     }
+}
+
+/// Parses a number of minutes, which may have a fraction.
+pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
+    let duration =
+        text.parse().ok().and_then(|minutes: f64| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    duration.ok_or("expected a number of minutes, such as 10 or 2.5")
 }
 
 /// Runs the sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    super::seed_range(arguments.from, 1)?;
-    if let Some(kind) = arguments.only.iter().find(|kind| !kind.is_of(arguments.world)) {
-        return Err(format!("the {} world has no fault {kind}; choose another --world", arguments.world));
-    }
-    let processors = processors();
-    let without: BTreeSet<FaultKind> = arguments.without.iter().copied().collect();
-    let order = Order {
-        world: arguments.world,
-        from: arguments.from,
-        seeds: arguments.seeds,
-        shard: arguments.shard,
-        jobs: arguments.jobs.unwrap_or(processors),
-        without,
-        only: arguments.only.iter().copied().collect(),
-        ignored: arguments.ignore.iter().copied().collect(),
-        only_on_disk: arguments.on_disk,
-        stops_at_violation: false,
-        has_hashes: arguments.hashes,
-    };
-    let flags = super::flags(&arguments.without, &arguments.ignore);
+    let order = arguments.selection.order(arguments.seeds)?;
+    let order = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..order };
     let bar = progress(order.seeds / order.shard.1)?;
     let started = Instant::now();
-    let limit = arguments.minutes.map(|minutes| Duration::from_secs(minutes * 60));
     let is_cut_short = AtomicBool::new(false);
     let summary = sweep(&order, |scenario, report| {
         if arguments.hashes {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
         }
         if let Some(violation) = &report.violation {
-            let (seed, replay) = (scenario.seed, super::replay(scenario));
+            let (seed, replay) = (scenario.seed, arguments.selection.variation.replay(scenario));
             let commit = super::commit();
             bar.suspend(|| {
                 println!(
                     "seed {seed}: VIOLATION {violation}\n  commit {commit}, trace format {TRACE_FORMAT}"
                 );
-                println!("  replay: {replay}{flags}");
+                println!("  replay: {replay}");
             });
         }
         bar.inc(1);
         if bar.is_hidden() {
             print_progress(bar.position(), order.seeds / order.shard.1, started.elapsed());
         }
-        let continues = limit.is_none_or(|limit| started.elapsed() < limit);
+        let continues = arguments.minutes.is_none_or(|limit| started.elapsed() < limit);
         is_cut_short.fetch_or(!continues, Ordering::Relaxed);
         continues
     });
     bar.finish_and_clear();
-    print(&summary, arguments.world, started.elapsed());
-    let is_clean = summary.is_clean(arguments.world);
+    print(&summary, &order, started.elapsed(), arguments.tables);
+    let is_clean = summary.is_clean(order.world);
     if let Some(path) = &arguments.save {
         let is_whole = !is_cut_short.into_inner();
         let shard = Shard { commit: super::commit(), order, is_whole, took: started.elapsed(), summary };
@@ -137,10 +135,10 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(is_clean)
 }
 
-/// Prints a line for each tenth of the seeds, if standard error is not a terminal.
+/// Prints a line for each tenth of a long sweep, if standard error is not a terminal.
 fn print_progress(done: u64, seeds: u64, took: Duration) {
     let tenth = (seeds / 10).max(1);
-    if done.is_multiple_of(tenth) && seeds >= 100 {
+    if done.is_multiple_of(tenth) && took >= Duration::from_secs(30) {
         let rate = in_float(done) / took.as_secs_f64();
         eprintln!("{done} of {seeds} seeds, {rate:.1} seeds/s");
     }
@@ -154,31 +152,48 @@ fn progress(seeds: u64) -> Result<ProgressBar, String> {
     Ok(bar)
 }
 
-/// Prints the result of a sweep.
-pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
+/// Prints the result of a sweep. It ends in five lines.
+pub fn print(summary: &Summary, order: &Order, took: Duration, has_tables: bool) {
+    let Summary { seeds, counts, violations, .. } = summary;
+    if has_tables {
+        print_tables(summary, order.world);
+    }
+    if summary.is_covering() {
+        print_gaps(summary, order.world);
+    }
     let (wall, simulated) = (took.as_secs_f64(), summary.simulated.as_secs_f64());
-    let seeds = in_float(summary.seeds.max(1));
     println!(
-        "{} seeds in {wall:.1} s, {world} world: {:.1} seeds/s, {:.0} simulated seconds per second",
-        summary.seeds,
-        seeds / wall,
+        "{seeds} seeds in {wall:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
+        order.world,
+        order.from,
+        in_float(*seeds) / wall,
         simulated / wall
     );
-    if summary.events > 0 {
-        println!("{:.0} events per second", in_float(summary.events) / wall);
+    let each = |count: u64| in_float(count) / in_float((*seeds).max(1));
+    println!(
+        "average per seed: {:.1} faults that had an effect, {:.1} elections, {:.1} restarts",
+        each(summary.effective_faults),
+        each(summary.elections),
+        each(summary.restarts)
+    );
+    println!("commands: {} acknowledged, {} failed, {} unknown", counts.done, counts.failed, counts.unknown);
+    let marks = Mark::ALL.iter().filter(|mark| mark.is_of(order.world)).count();
+    println!(
+        "coverage: {} of {marks} marks, {} of {} invariants; {} exemptions applied (see --tables)",
+        marks - summary.idle_marks(order.world).len(),
+        Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count(),
+        Rule::ALL.len(),
+        Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count()
+    );
+    let failing: Vec<String> = violations.iter().map(|(seed, _)| seed.to_string()).collect();
+    if failing.is_empty() {
+        println!("no violation");
+    } else {
+        println!("{} seeds violate a rule: {}", failing.len(), failing.join(", "));
     }
-    let each = |count: u64| in_float(count) / seeds;
-    println!(
-        "average per seed: {:.1} simulated seconds, {:.0} acknowledged commands, {:.1} faults that had an effect",
-        simulated / seeds,
-        each(summary.counts.done),
-        each(summary.effective_faults)
-    );
-    println!("  and {:.1} elections, {:.1} restarts", each(summary.elections), each(summary.restarts));
-    println!(
-        "commands: {} acknowledged, {} failed, {} unknown",
-        summary.counts.done, summary.counts.failed, summary.counts.unknown
-    );
+}
+
+fn print_tables(summary: &Summary, world: WorldKind) {
     println!("effects of the faults:");
     for kind in &summary.planned {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
@@ -197,7 +212,6 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     if summary.undecided > 0 {
         println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
-    print_verdict(summary, world);
 }
 
 fn print_tally(summary: &Summary) {
@@ -219,26 +233,18 @@ fn in_float(count: u64) -> f64 {
     count as f64
 }
 
-fn print_verdict(summary: &Summary, world: WorldKind) {
-    if summary.is_covering() {
-        for kind in summary.idle_faults() {
-            println!("NOT COVERED: {kind} had no effect in this sweep");
-        }
-        for mark in summary.idle_marks(world) {
-            println!("NOT COVERED: {mark}");
-        }
-        for (rule, needed) in summary.idle_rules(world) {
-            let runs = summary.tally.judged(rule).runs;
-            println!("NOT COVERED: the rule {rule} has judged in {runs} runs, and needs {needed}");
-        }
-        for (first, second) in summary.strangers(world) {
-            println!("NOT COVERED: the features {first:?} and {second:?} never met");
-        }
+fn print_gaps(summary: &Summary, world: WorldKind) {
+    for kind in summary.idle_faults() {
+        println!("NOT COVERED: {kind} had no effect in this sweep");
     }
-    let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
-    if failing.is_empty() {
-        println!("no violation");
-    } else {
-        println!("{} seeds violate a rule: {}", failing.len(), failing.join(", "));
+    for mark in summary.idle_marks(world) {
+        println!("NOT COVERED: {mark}");
+    }
+    for (rule, needed) in summary.idle_rules(world) {
+        let runs = summary.tally.judged(rule).runs;
+        println!("NOT COVERED: the rule {rule} has judged in {runs} runs, and needs {needed}");
+    }
+    for (first, second) in summary.strangers(world) {
+        println!("NOT COVERED: the features {first:?} and {second:?} never met");
     }
 }

@@ -13,7 +13,7 @@ use rivven_sim::components::swim::theory::{
 };
 use rivven_sim::components::swim::world::{Setting, World};
 
-use super::component::Seeds;
+use super::component::{Component, Seeds};
 
 /// The arguments of `swim`.
 #[derive(clap::Args)]
@@ -60,7 +60,7 @@ enum Measurement {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Arguments { members, seeds: Seeds { seed, .. }, crashes, long, ref only } = *arguments;
     if arguments.seeds.are_requested() {
-        return arguments.seeds.run(&chaos::Chaos, 1000);
+        return arguments.seeds.run(&Component::new("swim", &chaos::play));
     }
     if members < 4 {
         return Err(format!("--members must be at least 4, but is {members}"));

@@ -21,7 +21,7 @@ use rivven_cluster::session::Proposal;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::{Component, Counts, Outcome};
+use super::{Counts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
@@ -38,29 +38,22 @@ marks! {
     Ignored "a late or duplicated outcome was ignored",
 }
 
-/// The world of one client's requests.
-pub struct Calls;
-
-impl Component for Calls {
-    fn command(&self) -> String {
-        "calls".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut world = World {
-            random: Seed::new(seed).stream("calls", 0),
-            narrates,
-            marks: Counts::default(),
-            now: Instant::ORIGIN,
-            client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
-            session: LogIndex::new(1),
-            pending: SortedMap::new(),
-            in_flight: Vec::new(),
-            numbers: SortedMap::new(),
-        };
-        let violation = caught(|| world.run()).err();
-        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut world = World {
+        random: Seed::new(seed).stream("calls", 0),
+        narrates,
+        marks: Counts::default(),
+        now: Instant::ORIGIN,
+        client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
+        session: LogIndex::new(1),
+        pending: SortedMap::new(),
+        in_flight: Vec::new(),
+        numbers: SortedMap::new(),
+    };
+    let violation = caught(|| world.run()).err();
+    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 struct World {

@@ -33,6 +33,7 @@ pub mod calls;
 pub mod clusters;
 pub mod damage;
 pub mod databases;
+mod driver;
 mod envelope;
 pub mod groups;
 pub mod inputs;
@@ -50,20 +51,6 @@ pub mod stores;
 pub mod swim;
 
 use rivven_cluster::sorted_map::SortedMap;
-
-/// A world whose runs are determined by a seed alone.
-pub trait Component: Sync {
-    /// Returns the command of `rivven-sim` that runs this world.
-    fn command(&self) -> String;
-
-    /// Runs one seed. If `narrates` is set, it prints what happens.
-    fn play(&self, seed: u64, narrates: bool) -> Outcome;
-
-    /// Returns the number of seeds that together must reach every coverage mark.
-    fn covering_seeds(&self) -> u64 {
-        500
-    }
-}
 
 /// The result of one run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

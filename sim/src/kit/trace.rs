@@ -43,11 +43,6 @@ impl Trace {
         Trace { is_on: self.is_on && !is_off, ..self }
     }
 
-    /// Returns a copy that continues from here, without the text and the picture.
-    pub fn fork(&self) -> Trace {
-        Trace { hash: self.hash, records: self.records, is_on: self.is_on, text: None, picture: None }
-    }
-
     /// Adds something to the picture, if there is one, that is not part of the trace.
     pub fn draw(&self, draw: impl FnOnce(&mut Picture)) {
         if let Some(picture) = &self.picture {

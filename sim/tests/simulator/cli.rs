@@ -28,6 +28,54 @@ fn usage_error_exits_with_2_and_lists_the_choices() {
 }
 
 #[test]
+fn help_lists_few_commands_and_their_released_spellings_work() {
+    let (_, help, _) = sim(&["--help"]);
+    let commands =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let names: Vec<&str> = commands.filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(
+        names,
+        ["run", "replay", "report", "sweep", "shrink", "inevitable", "merge", "component", "dev", "help"]
+    );
+    for command in [
+        "component raft --seeds 1",
+        "raft --seeds 1",
+        "dev hunt --from 4 --seeds 1",
+        "hunt --from 4 --seeds 1",
+    ] {
+        assert_eq!(sim(&Vec::from_iter(command.split(' '))).0, Some(0), "{command}");
+    }
+}
+
+#[test]
+fn sweep_ends_in_five_lines_and_prints_its_tables_on_request() {
+    let (_, text, _) = sim(&["sweep", "--from", "4", "--seeds", "1"]);
+    assert_eq!((text.lines().count(), text.lines().last()), (5, Some("no violation")), "{text}");
+    let (_, tables, _) = sim(&["sweep", "--from", "4", "--seeds", "1", "--tables"]);
+    assert!(tables.contains("election-safety") && tables.contains("exemptions:"), "{tables}");
+}
+
+#[test]
+fn nodes_selects_the_size_of_the_cluster() {
+    assert!(sim(&["run", "--seed", "4", "--nodes", "2"]).1.starts_with("seed 4, pure world: 2 nodes"));
+    let (code, _, error) = sim(&["sweep", "--nodes", "12", "--world", "turmoil"]);
+    assert!(code == Some(2) && error.contains("1 to 9 nodes"), "{error}");
+}
+
+#[test]
+fn shrink_shows_and_saves_its_progress() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [plan, small] =
+        ["plan.json", "small.json"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::write(&plan, crate::worlds::without_quorum().to_text()).expect("a file");
+    let (code, text, progress) = sim(&["shrink", "--file", &plan, "--save", &small, "--runs", "8"]);
+    assert!(code == Some(1) && text.contains("VIOLATION liveness"), "{text}");
+    assert!(progress.starts_with("run 1: "), "{progress}");
+    assert_eq!(sim(&["replay", &small]).0, Some(1));
+    assert_eq!(sim(&["shrink", "--file", &plan, "--save", "/no/such/directory/small.json"]).0, Some(2));
+}
+
+#[test]
 fn first_seed_of_the_turmoil_world_passes() {
     let (code, text, _) = sim(&["sweep", "--world", "turmoil", "--seeds", "1"]);
     assert!(code == Some(0) && text.contains("1 seeds in") && text.contains("no violation"), "{text}");

@@ -5,12 +5,8 @@ use std::io::Write;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::flight::{Key, Payloads, Ring};
 use rivven_cluster::rng::Seed;
-use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::faults::Fault;
-use rivven_sim::flight::replay;
-use rivven_sim::observe::trace::Trace;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::scenario::conditions::Program;
 use rivven_sim::scenario::{Scenario, WorldKind};
@@ -24,12 +20,6 @@ const IMAGES_OF_SEEDS: usize = 7;
 /// Maximum number of events between two images or flight recordings.
 const EVENTS_APART: u64 = 2000;
 
-/// Number of runs whose nodes are recorded, and the size of each ring buffer.
-const FLIGHTS_OF_SEEDS: usize = 8;
-const RING_BYTES: usize = 16 * 1024;
-/// What the clients of the worlds write: keys, and what values are filled up with.
-const SECRETS: [&[u8]; 3] = [b"own 1", b"shared 0", b"------------"];
-
 /// The hash of each seed's trace, by seed.
 fn hashes(world: WorldKind, seeds: u64) -> Vec<(u64, u64)> {
     let found = Mutex::new(Vec::new());
@@ -39,6 +29,7 @@ fn hashes(world: WorldKind, seeds: u64) -> Vec<(u64, u64)> {
         seeds,
         shard: (1, 1),
         jobs: 2,
+        nodes: None,
         without: BTreeSet::new(),
         only: BTreeSet::new(),
         ignored: BTreeSet::new(),
@@ -118,11 +109,6 @@ impl Write for Text {
 }
 
 #[test]
-fn two_traces_of_a_seed_are_identical() {
-    assert_eq!(first_difference(1, WorldKind::Pure), "both traces are equal this time");
-}
-
-#[test]
 fn pure_world_is_deterministic_within_and_across_processes() {
     assert_that_seeds_repeat(WorldKind::Pure, 5);
 }
@@ -177,45 +163,4 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
         assert_eq!((plain.violation, written.violation), (None, None), "seed {seed}");
         assert_eq!((plain.events, plain.hash), (written.events, written.hash), "seed {seed}");
     }
-}
-
-/// A recorded node, told the same again, says the same (the first law of flights): whatever happens to it, whether its
-/// payloads are hashed or whole, and wherever the recording begins: the rings are so small that their halves turn.
-#[test]
-fn flight_recordings_replay_to_the_same_outputs() {
-    let (mut flights, mut outputs) = (0, 0);
-    for seed in seeds_without_trial().take(FLIGHTS_OF_SEEDS) {
-        let mut scenario = Scenario::draw(seed, WorldKind::Pure);
-        scenario.shape.records_flights = false;
-        let _knobs = scenario.shape.knobs().enter();
-        let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
-        let mut moments = Seed::new(seed).stream("moments to take flights", 0);
-        let payloads = if seed % 4 == 0 { Payloads::Whole } else { Payloads::Hashed };
-        let ring = || Ring::new(RING_BYTES, payloads, Key::draw(&mut Seed::new(seed).stream("key", 0)));
-        let mut until_next = moments.below(EVENTS_APART);
-        while world.step() {
-            if until_next == 0 {
-                for tape in world.take_tapes(ring) {
-                    let written: Vec<u8> = tape.into_chunks().flatten().collect();
-                    outputs += replays(seed, &written);
-                    flights += 1;
-                }
-            }
-            until_next = until_next.checked_sub(1).unwrap_or_else(|| moments.below(EVENTS_APART));
-        }
-        assert_eq!(world.report().violation, None, "seed {seed}");
-    }
-    assert!(flights > 100 && outputs > 10_000, "{flights} flights with {outputs} outputs prove little");
-}
-
-/// Reads a flight and plays it. Returns how many outputs it has.
-fn replays(seed: u64, written: &[u8]) -> usize {
-    let read = decode_flight(written).expect("what was written can be read");
-    let told = SECRETS.iter().find(|secret| written.windows(secret.len()).any(|window| window == **secret));
-    if read.payloads == Payloads::Hashed {
-        assert_eq!(told, None, "seed {seed}: a flight tells what users wrote");
-    }
-    let played = replay(&read, &mut Trace::off());
-    assert!(played.is_same(), "seed {seed}: {played:?}");
-    played.outputs
 }

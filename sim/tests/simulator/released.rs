@@ -49,14 +49,3 @@ mod paths_of_the_guide_of_0_1_4 {
     use rivven_sim::storage::database_suite::Directory;
     use rivven_sim::storage::folder::{SimFile, SimFolder};
 }
-
-mod released_maps {
-    use std::collections::BTreeMap;
-
-    use rivven_sim::checkers::{Coordination, Rule};
-    use rivven_sim::components::swim::world::World;
-
-    const _: fn(&World) -> usize =
-        |world| BTreeMap::len(&world.ingress_loss_ppm) + BTreeMap::len(&world.pings_to_crashed);
-    const _: fn(&Coordination) -> Option<BTreeMap<Rule, u64>> = Coordination::judged;
-}

@@ -1,4 +1,4 @@
-//! Nodes in processes of their own take part in a simulated cluster. Here they run the present release; `rivven-sim releases`
+//! Nodes in processes of their own take part in a simulated cluster. Here they run the present release; `rivven-sim dev releases`
 //! builds earlier ones.
 
 use std::path::PathBuf;

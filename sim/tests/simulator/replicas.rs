@@ -25,5 +25,5 @@ fn invariants_hold_under_all_faults_and_runs_are_deterministic() {
 fn every_scripted_scenario_has_its_expected_outcome() {
     let fails = |scenario: &&Scenario| catch_unwind(|| scenario.play(false)).is_err();
     let failed: Vec<&str> = SCENARIOS.iter().filter(fails).map(|scenario| scenario.name).collect();
-    assert!(failed.is_empty(), "see `rivven-sim replicas --narrate --scenario`: {failed:?}");
+    assert!(failed.is_empty(), "see `rivven-sim component replicas --narrate --scenario`: {failed:?}");
 }

@@ -3,7 +3,7 @@
 use rivven_cluster::driver::{
     FileBytes as _, Folder as _, RedbStorage, SegmentStorage, Storage as _, StorageError,
 };
-use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId, WriteId};
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::records::{self, Record};
@@ -257,4 +257,24 @@ fn smaller_snapshot_frees_the_space_of_its_predecessor_on_a_full_disk() {
     assert!(!store.regains_room());
     compact(&mut store, last);
     assert!(store.regains_room());
+}
+
+/// The next binary may have another initial state.
+#[test]
+fn first_batch_replaces_the_snapshot_of_a_process_that_wrote_none() {
+    let disk = SimFolder::default();
+    let open = || SegmentStorage::open_sized(disk.attach(), &owner(), 1, 32 * 1024).expect("a sound disk");
+    let first = |state: &'static [u8]| Snapshot {
+        at: BIRTH,
+        membership: Membership::of_voters(NodeId::new(1)),
+        state: state.into(),
+    };
+    drop(open());
+    open().save(&first(b"one program")).expect("a sound disk");
+    let (mut store, snapshot) = (open(), Some(first(b"another one")));
+    store
+        .write(&WriteBatch { id: WriteId::new(1), snapshot: snapshot.clone(), ..WriteBatch::default() })
+        .expect("it");
+    drop(store);
+    assert_eq!(open().recover().expect("a sound disk").snapshot, snapshot);
 }

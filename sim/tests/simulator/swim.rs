@@ -183,9 +183,9 @@ fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
 #[test]
 fn invariants_hold_under_all_faults_and_runs_are_deterministic() {
     for seed in 1..=150 {
-        let outcome = chaos::play(seed);
+        let outcome = chaos::play(seed, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
-        assert_eq!(chaos::play(seed).trace, outcome.trace, "seed {seed} is not the same twice");
+        assert_eq!(chaos::play(seed, false).trace, outcome.trace, "seed {seed} is not the same twice");
     }
 }
 

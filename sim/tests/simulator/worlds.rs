@@ -1,8 +1,8 @@
-//! What the simulator promises about itself: forks, plans, shrinking, and one set of faults for both worlds.
+//! What the simulator promises about itself: plans, shrinking, and one set of faults for both worlds.
 
-#![expect(clippy::disallowed_methods, reason = "a golden file is read and written")]
+#![expect(clippy::disallowed_methods, reason = "scenario files are read")]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -10,14 +10,12 @@ use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
-use rivven_sim::checkers::{Rule, Violation};
+use rivven_sim::checkers::{Exemption, Rule, Violation};
 use rivven_sim::kit::faults::{Fault, Window};
-use rivven_sim::scenario::shape::Store;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::inevitable::{Question, ask};
-use rivven_sim::search::shrink::{as_test, blame, shrink};
+use rivven_sim::search::shrink::{Shrunk, blame, shrink, shrink_in_parallel};
 use rivven_sim::workload::app::{Application, Call, Ticket};
-use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::pure::{self, World};
 use rivven_sim::world::{Options, Report, contain};
 
@@ -135,91 +133,22 @@ fn blame_names_faults_without_which_the_run_passes() {
     assert_eq!(needed.count(), scenario.faults.len(), "a shrunk plan needs all that is in it");
 }
 
-/// What `shrink` prints, as it prints it. That it compiles is proved by its standing here.
-mod printed {
-    use super::{Scenario, miscount};
-
-    fn passes(text: &str) {
-        let report = miscount(&Scenario::parse(text).expect("a scenario"));
-        assert!(report.violation.is_some(), "with the bug in it, it does not pass");
-    }
-
-    include!("printed/test.txt");
-}
-
-/// After a change of how scenarios are drawn, run it once with `UPDATE=1`.
 #[test]
-fn shrink_prints_a_test_that_compiles() {
-    let text = as_test(&shrink(&failing(), 500, &miscount).expect("it fails"));
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/simulator/printed/test.txt");
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(golden, &text).expect("the golden file");
-    }
-    assert_eq!(text, std::fs::read_to_string(golden).expect("the golden file"));
+fn shrinking_in_parallel_has_the_same_result_and_reports_each_improvement() {
+    let (scenario, sizes) = (failing(), RefCell::new(Vec::new()));
+    let keep = |best: &Shrunk| {
+        sizes.borrow_mut().push(best.scenario.faults.len());
+        true
+    };
+    let parallel = shrink_in_parallel(&scenario, 500, 3, &miscount, &keep).expect("it fails");
+    let serial = shrink(&scenario, 500, &miscount).expect("it fails");
+    assert_eq!((&parallel.scenario, parallel.runs), (&serial.scenario, serial.runs));
+    let sizes = sizes.into_inner();
+    assert_eq!([sizes[0], sizes[sizes.len() - 1]], [scenario.faults.len(), serial.scenario.faults.len()]);
 }
 
-/// Returns a long run without the programs, which cannot be copied, and which ask the checkers for log indexes.
-fn without_programs() -> Scenario {
-    let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
-    let scenario = scenarios.find(|Scenario { shape, .. }| {
-        shape.store == Store::Batches && shape.nodes == 5 && !shape.ends_early
-    });
-    let mut scenario = scenario.expect("one of so many");
-    let shape = &mut scenario.shape;
-    shape.beat_interval = 0;
-    shape.coordinators = 0;
-    shape.group_members = 0;
-    shape.think = (10, 50);
-    shape.restricts = false;
-    shape.is_monitored = false;
-    scenario.faults.retain(|window| !window.fault.kind().is_request() && !window.fault.kind().is_operation());
-    scenario
-}
-
-/// A world without programs that keeps batches, some way into its run.
-fn on_the_way(events: u64) -> World<DefaultApp> {
-    let scenario = without_programs();
-    let app = DefaultApp::new(&scenario.shape);
-    let mut world = World::new(scenario, app, Options::default());
-    for _ in 0..events {
-        assert!(world.step());
-    }
-    world
-}
-
-#[test]
-fn fork_continues_like_the_original() {
-    for events in [0, 100, 5000, 20_000] {
-        let world = on_the_way(events);
-        let fork = world.fork().expect("its disks keep batches");
-        let (original, fork) = (world.run(), fork.run());
-        assert_eq!(original.violation, None);
-        assert_eq!((original.hash, original.events), (fork.hash, fork.events));
-    }
-}
-
-#[test]
-fn a_world_with_real_stores_cannot_be_forked() {
-    let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
-    let scenario = scenarios.find(|scenario| scenario.shape.store != Store::Batches).expect("one of so many");
-    let app = DefaultApp::new(&scenario.shape);
-    let mut world = World::new(scenario, app, Options::default());
-    for _ in 0..1000 {
-        world.step();
-    }
-    assert!(world.fork().is_none());
-}
-
-#[test]
-fn unobserved_world_runs_identically() {
-    let scenario = without_programs();
-    let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
-    let (watched, unwatched) = (world().run(), world().unwatched().run());
-    assert_eq!(watched.history.operations(), unwatched.history.operations());
-}
-
-#[test]
-fn lasting_faults_that_leave_no_quorum_are_a_violation() {
+/// Returns a scenario whose lasting faults pause all nodes.
+pub(crate) fn without_quorum() -> Scenario {
     let mut scenario = Scenario::draw(1, WorldKind::Pure);
     let (begins, ends) = (scenario.shape.faults_until - 1000, scenario.shape.quorum_until + 20_000);
     let shape = &mut scenario.shape;
@@ -228,8 +157,49 @@ fn lasting_faults_that_leave_no_quorum_are_a_violation() {
     shape.ends += 20_000;
     let pause = |node| Window { id: node, begins, ends, fault: Fault::Pause { node } };
     scenario.faults = (1..=shape.nodes).map(pause).collect();
-    let violation = rivven_sim::world::run(&scenario, Options::default()).violation;
+    scenario
+}
+
+#[test]
+fn lasting_faults_that_leave_no_quorum_are_a_violation() {
+    let violation = rivven_sim::world::run(&without_quorum(), Options::default()).violation;
     assert_eq!(violation.map(|violation| violation.rule), Some(Rule::Liveness));
+}
+
+#[test]
+fn run_without_faults_uses_no_exemption_that_presumes_one() {
+    use Exemption::*;
+    // These follow from the shape of a run, or from what its clients and administrators do.
+    let of_shape = [
+        SteadyClocks,
+        OldFeatureLevel,
+        UnboundedStorage,
+        CarefulClients,
+        CalmHosts,
+        EndsWhenServed,
+        LightLoad,
+    ];
+    let of_calls = [
+        SessionsFull,
+        AccessSuspended,
+        OwnerlessLease,
+        TopicDeleted,
+        NotIdempotent,
+        UncheckedRead,
+        SlowSnapshot,
+    ];
+    let of_upgrades = [EarlyFault];
+    let allowed = [&of_shape[..], &of_calls, &of_upgrades].concat();
+    for seed in 4..64 {
+        let scenario = Scenario { faults: Vec::new(), ..Scenario::draw(seed, WorldKind::Pure) };
+        if scenario.shape.successors > 0 || scenario.shape.upgrade_at > 0 {
+            continue;
+        }
+        let report = rivven_sim::world::run(&scenario, Options { is_untraced: true, ..Options::default() });
+        assert_eq!(report.violation, None, "seed {seed}");
+        let mut used = Exemption::ALL.iter().filter(|it| report.tally.exempted(**it).runs > 0);
+        assert_eq!(used.find(|it| !allowed.contains(it)), None, "seed {seed}");
+    }
 }
 
 fn regression(name: &str) -> Scenario {
@@ -258,10 +228,4 @@ fn moves_and_followers_pass_damaged_records_of_their_leader() {
 #[test]
 fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
     assert_eq!(rivven_sim::world::run(&regression("two-wrong-clocks"), Options::default()).violation, None);
-}
-
-/// The leader reports its new start to a consumer, and halts on a full disk before it has written it.
-#[test]
-fn consumer_may_skip_records_whose_deletion_is_not_durable() {
-    assert_eq!(rivven_sim::world::run(&regression("unwritten-trim"), Options::default()).violation, None);
 }

@@ -1,4 +1,4 @@
-//! A few seeds of the pure world and of the fastest component worlds. `.ci/run sweeps` covers all worlds.
+//! A few seeds of the pure world and of the fastest component worlds. `.ci/run seeds` covers all worlds.
 
 use crate::sim;
 

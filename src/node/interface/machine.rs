@@ -154,13 +154,6 @@ impl<S: StateMachine> NodeMachine<S> {
         self.duties.poll(self.node.core_mut(), &mut observe)
     }
 
-    /// Returns a copy of this machine around a copy of its node, for the simulator.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn with_node(&self, node: Node<S>) -> NodeMachine<S> {
-        NodeMachine { node, duties: self.duties.clone() }
-    }
-
     /// Returns the node, for a simulator that makes the calls of its state machine with [`Node::execute`].
     #[doc(hidden)]
     pub fn node_mut(&mut self) -> &mut Node<S> {

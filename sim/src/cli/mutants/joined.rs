@@ -5,62 +5,57 @@
 //! ```text
 //! fn vote(&mut self) -> bool {          fn vote(&mut self) -> bool {
 //!     self.term > 0                         { static MUTANT: …; match *MUTANT {
-//! }                                             7 => { true }
+//! }                                             Some(0) => { true }
 //!                                               _ => { self.term > 0 }
 //!                                           } }
 //!                                       }
 //! ```
 //!
-//! So the whole list needs one build. Mutants outside of functions are left out, and so are those in functions that
-//! cannot have several bodies: `const` functions, and those that return an `impl Trait`. In the latter, a mutant that
-//! replaces an expression is selected in its place.
+//! So the whole list needs one build. That is impossible outside of functions, in `const` functions, and in those that
+//! return an `impl Trait`. In the latter, a mutant that replaces an expression is selected in its place.
 
 use core::ops::Range;
+use std::collections::BTreeMap;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
-use rivven_cluster::sorted_map::SortedMap;
 
-/// Variable that selects a mutant by its number. Without it, the program has no mutant.
+use super::list::Mutant;
+
+/// Variable that selects a mutant by its ID. Without it, the program has no mutant.
 pub const VARIABLE: &str = "RIVVEN_MUTANT";
 
-/// A change of a file.
-pub struct Change<'a> {
-    /// Number that selects the mutant, from 1.
-    pub number: usize,
-    /// Position of the replaced text.
-    pub range: Range<usize>,
-    pub replace: &'a str,
-    /// Whether it replaces an expression by one of the same type.
-    pub is_expression: bool,
-}
-
-/// Returns the text with all changes that can be selected at runtime, and the numbers of the others.
-pub fn join(text: &str, changes: &[Change<'_>]) -> Result<(String, Vec<usize>), String> {
-    let tokens: TokenStream = text.parse().map_err(|error| format!("this is not Rust: {error}"))?;
-    let mut bodies: SortedMap<usize, (Range<usize>, Vec<&Change<'_>>)> = SortedMap::new();
-    let mut left_out = Vec::new();
-    for change in changes {
-        let expression = change.is_expression.then(|| change.range.clone());
-        match body_around(tokens.clone(), &change.range).or(expression) {
-            Some(body) => bodies.entry(body.start).or_insert((body, Vec::new())).1.push(change),
-            None => left_out.push(change.number),
-        }
+/// Returns the text of a file with these mutants in it.
+pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
+    let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Mutant>)> = BTreeMap::new();
+    for mutant in mutants {
+        let (range, file) = (mutant.place_in(text)?, mutant.file.display());
+        let tokens: TokenStream = text.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
+        let Some(body) = body_around(tokens, &range).or(mutant.expression.then_some(range)) else {
+            return Err(format!(
+                "mutant {} cannot be selected at runtime; move it into an ordinary function",
+                mutant.id
+            ));
+        };
+        bodies.entry(body.start).or_insert((body, Vec::new())).1.push(mutant);
     }
     let (mut joined, mut copied) = (String::new(), 0);
-    for (body, changes) in bodies.into_values() {
+    for (body, mutants) in bodies.into_values() {
+        let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
         joined += &text[copied..body.start];
-        joined += "{ static MUTANT: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| ";
-        joined += &format!("std::env::var({VARIABLE:?}).map_or(0, |number| number.parse().unwrap_or(0)));\n");
+        joined += "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
+        joined += &format!(
+            "let id = std::env::var({VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| *it == id) }});\n"
+        );
         joined += "match *MUTANT {\n";
-        for Change { number, range, replace, .. } in changes {
+        for (number, mutant) in mutants.iter().enumerate() {
+            let range = mutant.place_in(text)?;
             let (before, after) = (&text[body.start..range.start], &text[range.end..body.end]);
-            joined += &format!("{number} => {before}{replace}{after},\n");
+            joined += &format!("#[allow(warnings)] Some({number}) => {before}{}{after},\n", mutant.replace);
         }
         joined += &format!("_ => {}\n}} }}", &text[body.clone()]);
         copied = body.end;
     }
-    joined += &text[copied..];
-    Ok((joined, left_out))
+    Ok(joined + &text[copied..])
 }
 
 /// Returns the position of the body of the outermost function around `range`, with its braces. `None` if there is none, or
@@ -109,37 +104,40 @@ mod tests {
         mod inner { fn last() -> u32 { fn within() -> u32 { 75 } within() + 76 } }
     ";
 
-    fn change(number: usize) -> Change<'static> {
-        let start = TEXT.find(&format!("7{number}")).unwrap();
-        Change { number, range: start..start + 2, replace: "9", is_expression: false }
+    fn mutant(find: &str) -> Mutant {
+        Mutant {
+            id: format!("not-{find}"),
+            find: find.to_owned(),
+            replace: "9".to_owned(),
+            ..Mutant::default()
+        }
     }
 
     #[test]
     fn function_gets_one_body_per_mutant_and_keeps_the_original() {
-        let (text, left_out) = join(TEXT, &[change(2), change(5), change(6)]).unwrap();
-        assert!(left_out.is_empty());
+        let text = join(TEXT, &[&mutant("72"), &mutant("75"), &mutant("76")]).unwrap();
         assert!(
             text.contains(
-                "2 => { let one = '}'; self.sum + 9 },\n_ => { let one = '}'; self.sum + 72 }\n} }"
+                "(0) => { let one = '}'; self.sum + 9 },\n_ => { let one = '}'; self.sum + 72 }\n} }"
             )
         );
-        assert!(text.contains("5 => { fn within() -> u32 { 9 } within() + 76 }"));
-        assert!(text.contains("6 => { fn within() -> u32 { 75 } within() + 9 }"));
+        assert!(text.contains(r#"["not-75", "not-76"]"#));
+        assert!(text.contains("(0) => { fn within() -> u32 { 9 } within() + 76 }"));
+        assert!(text.contains("(1) => { fn within() -> u32 { 75 } within() + 9 }"));
         assert_eq!(text.matches(VARIABLE).count(), 2, "each function selects once");
         assert!(text.parse::<TokenStream>().is_ok());
     }
 
     #[test]
     fn expression_is_selected_in_a_function_that_cannot_have_several_bodies() {
-        let (text, left_out) = join(TEXT, &[Change { is_expression: true, ..change(4) }]).unwrap();
-        assert!(left_out.is_empty());
-        assert!(text.contains("4 => 9,\n_ => 74\n} }].into_iter()"), "{text}");
+        let text = join(TEXT, &[&Mutant { expression: true, ..mutant("74") }]).unwrap();
+        assert!(text.contains("(0) => 9,\n_ => 74\n} }].into_iter()"), "{text}");
     }
 
     #[test]
-    fn mutants_that_cannot_be_selected_at_runtime_are_skipped() {
-        let (text, left_out) = join(TEXT, &[change(1), change(3), change(4)]).unwrap();
-        assert_eq!(left_out, [1, 3, 4]);
-        assert_eq!(text, TEXT);
+    fn mutant_that_cannot_be_selected_at_runtime_is_an_error() {
+        for find in ["71", "73", "74"] {
+            assert!(join(TEXT, &[&mutant(find)]).unwrap_err().contains("at runtime"), "{find}");
+        }
     }
 }

@@ -4,44 +4,15 @@ use core::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rivven_sim::kit::faults::FaultKind;
+use rivven_sim::scenario::WorldKind;
 use serde::Deserialize;
 
 use crate::cli::read;
 
 /// The file with all mutants.
 #[derive(Deserialize)]
-pub(super) struct List {
+struct List {
     mutant: Vec<Mutant>,
-}
-
-/// The test that finds a mutant.
-#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Stage {
-    #[default]
-    Pure,
-    Turmoil,
-    /// The replicas of one partition, with random faults. A seed takes half a millisecond.
-    Replicas,
-    /// The threads of one store, with random faults. A seed takes a few milliseconds.
-    Store,
-    /// One consumer group, with random faults. A seed takes a few milliseconds.
-    Group,
-    /// Three nodes under load, with latency bounds.
-    Load,
-    /// Records on a slow or long link. A seed takes up to a few seconds.
-    Links,
-    /// Three members, with every order of events.
-    SmallMembers,
-    /// Three replicas, with every order of events.
-    SmallReplicas,
-    /// A single test.
-    Test,
-    /// Only its [regression test](Mutant::regression), because few seeds reach the bug.
-    Regression,
-    /// Any other component world, by its command.
-    #[serde(untagged)]
-    Component(String),
 }
 
 /// A mutant: a known bug.
@@ -58,8 +29,8 @@ pub(super) struct Mutant {
     /// Whether both texts are expressions of the same type.
     #[serde(default)]
     pub(super) expression: bool,
-    /// The test that finds it.
-    pub(super) world: Stage,
+    /// The world that detects it: a cluster world, or the arguments of `component`.
+    pub(super) world: String,
     /// Whether only a state on disk shows the bug. Other seeds are skipped.
     #[serde(default)]
     pub(super) on_disk: bool,
@@ -69,59 +40,40 @@ pub(super) struct Mutant {
     /// Rules that are not checked, so that later checkers can show what they find.
     #[serde(default)]
     pub(super) ignore: Vec<String>,
-    /// Name of the test that must fail, for [`Stage::Test`]: a test of the library, or `PROGRAM/TEST` for a program in
-    /// `tests/`.
-    #[serde(default)]
-    pub(super) test: String,
-    /// Name of the test in `sim/tests/simulator/seeds.rs` that replays this bug, or the path of another test of that program.
-    /// It must fail, too.
-    #[serde(default)]
-    pub(super) regression: Option<String>,
-    /// Whether the bug must be found within ten seeds. If it is not, the simulator is broken.
-    #[serde(default)]
-    pub(super) canary: bool,
-    /// Number that selects it at runtime. `None` if it needs a build of its own.
-    #[serde(skip)]
-    pub(super) number: Option<usize>,
-}
-
-impl Stage {
-    /// Returns whether the simulator searches for the mutant, instead of a test.
-    pub(super) fn is_hunted(&self) -> bool {
-        !matches!(self, Stage::Test | Stage::Regression)
-    }
 }
 
 impl Mutant {
-    /// Returns the name of the program in `tests/` with its test. Empty for a test of the library.
-    pub(super) fn program(&self) -> &str {
-        self.test.split_once('/').map_or("", |(program, _)| program)
+    /// Returns whether the runs of its world are scenarios.
+    pub(super) fn is_of_cluster(&self) -> bool {
+        [WorldKind::Pure, WorldKind::Turmoil].iter().any(|world| world.to_string() == self.world)
+    }
+
+    /// Returns the position of the text that it replaces. A mutant that no longer fits the code is an error.
+    pub(super) fn place_in(&self, text: &str) -> Result<Range<usize>, String> {
+        let places: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
+        let [start] = places[..] else {
+            return Err(format!(
+                "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",
+                self.id,
+                places.len(),
+                self.file.display()
+            ));
+        };
+        Ok(start..start + self.find.len())
     }
 }
 
-pub(super) fn load(file: &Path, only: &[String]) -> Result<Vec<Mutant>, String> {
-    let place = file.display();
-    let list: List = toml::from_str(&read(file)?).map_err(|error| format!("{place}: {error}"))?;
-    if let Some(unknown) = only.iter().find(|id| list.mutant.iter().all(|mutant| mutant.id != **id)) {
-        return Err(format!("{place} has no mutant called {unknown}"));
-    }
-    let lacks_test = |mutant: &&Mutant| mutant.world == Stage::Regression && mutant.regression.is_none();
-    if let Some(mutant) = list.mutant.iter().find(lacks_test) {
-        return Err(format!("{place}: mutant {} needs the name of its test in `regression`", mutant.id));
-    }
-    Ok(list.mutant.into_iter().filter(|mutant| only.is_empty() || only.contains(&mutant.id)).collect())
+pub(super) fn load(file: &Path) -> Result<Vec<Mutant>, String> {
+    let list: List = toml::from_str(&read(file)?).map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(list.mutant)
 }
 
-/// Returns the position of the text that the mutant replaces. A mutant that no longer fits the code is an error.
-pub(super) fn find(text: &str, mutant: &Mutant) -> Result<Range<usize>, String> {
-    let mut places = text.match_indices(&mutant.find);
-    match (places.next(), places.count()) {
-        (Some((start, _)), 0) => Ok(start..start + mutant.find.len()),
-        (first, more) => Err(format!(
-            "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",
-            mutant.id,
-            usize::from(first.is_some()) + more,
-            mutant.file.display()
-        )),
+/// Returns the mutants with these IDs, or all if there are no IDs.
+pub(super) fn select<'a>(all: &'a [Mutant], ids: &[String]) -> Result<Vec<&'a Mutant>, String> {
+    if ids.is_empty() {
+        return Ok(all.iter().collect());
     }
+    let find =
+        |id: &String| all.iter().find(|it| it.id == *id).ok_or(format!("the list has no mutant called {id}"));
+    ids.iter().map(find).collect()
 }

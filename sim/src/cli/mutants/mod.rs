@@ -1,161 +1,184 @@
-//! `mutants`: tests the simulator itself, by injecting known bugs one at a time and checking that each is detected.
+//! `mutants`: tests the simulator itself. It injects known bugs one at a time, and checks that each is detected.
 //!
-//! The command copies the source tree and builds the copy [with all mutants in it](joined). It then enables one mutant
-//! at a time, and runs that build's `hunt` to search for a failing seed. A mutant that seeds do not reach names a test
-//! that must fail instead. One that puts back the bug of a regression seed also names that test, which proves that the
-//! scenario still reaches the bug. Production code needs no hooks, because a mutant is a text replacement.
+//! ```text
+//!   mutants.toml ─► one build with all of them ─► for each mutant: its witness ─► that plan with other seeds ─► new seeds
+//! ```
+//!
+//! A mutant is a text replacement, so production code needs no hooks. Its *witness* is a run that fails with it and passes
+//! without it, which also makes that run the regression test of the bug. A change of timing can lead a run past its bug.
+//! `--check` then fails, and `--renew` finds another witness.
 
+mod hunter;
 mod joined;
 mod list;
-mod workshop;
+mod tree;
+mod witnesses;
 
-use std::path::{Path, PathBuf};
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
-use rivven_sim::kit::faults::FaultKind;
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_sim::kit::search::{each_seed, processors};
 
-use self::list::{Mutant, Stage, find, load};
-pub use self::workshop::Arguments;
-use self::workshop::{SourceCopy, Verdict};
+use self::hunter::Hunter;
+use self::list::Mutant;
+use self::witnesses::{Witness, Witnesses};
 use super::hunt::HuntResult;
-use super::read;
+use super::sweep::parse_minutes;
 
-/// Tests all mutants. Returns whether all of them were found.
+/// The arguments of `mutants`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Only run the witnesses, and fail if one no longer detects its mutant.
+    #[arg(long, alias = "regressions", conflicts_with_all = ["renew", "cost"])]
+    check: bool,
+    /// Store the witnesses that are found in witnesses.jsonl, next to the list.
+    #[arg(long)]
+    renew: bool,
+    /// Ignore the witnesses, and show the CPU time that new seeds need to detect each mutant.
+    #[arg(long)]
+    cost: bool,
+    /// Only write the copy of the source tree that has all mutants, and print its path.
+    #[arg(long)]
+    prepare: bool,
+    /// Test only the mutant with this ID; may be repeated.
+    #[arg(long, value_name = "ID")]
+    only: Vec<String>,
+    /// Maximum number of new seeds for a mutant of a cluster world. Its old plan first gets a tenth as many.
+    #[arg(long, default_value_t = 1000)]
+    seeds: u64,
+    /// First of the new seeds.
+    #[arg(long, default_value_t = rivven_sim::scenario::kind::FIRST_SHORT)]
+    from: u64,
+    /// Stop a search after this many minutes.
+    #[arg(long, value_parser = parse_minutes, default_value = "15")]
+    minutes: Duration,
+    /// Maximum number of runs to spend on shrinking a new witness.
+    #[arg(long, default_value_t = 0)]
+    runs: u64,
+    /// Show which mutants escape detection if one kind of fault in their witness is left out.
+    #[arg(long)]
+    ablate: bool,
+    /// Do not check that the witnesses pass without their mutants.
+    #[arg(long, conflicts_with = "renew")]
+    without_control: bool,
+    /// Write the scenario of each witness to this directory.
+    #[arg(long, value_name = "DIR")]
+    plans: Option<PathBuf>,
+    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Source tree to copy. The default is the tree from which this binary was built.
+    #[arg(long, value_name = "DIR")]
+    tree: Option<PathBuf>,
+    /// Has no effect: the build is always optimized.
+    #[arg(long = "release", hide = true)]
+    _release: bool,
+}
+
+/// Tests the mutants. Returns whether all of them were detected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let root = arguments.tree.clone().unwrap_or_else(project);
+    let root = arguments.tree.as_deref().unwrap_or(super::project());
     // Cargo runs in the copy, where a relative path would mean another directory.
     let root = root.canonicalize().map_err(|error| format!("cannot find {}: {error}", root.display()))?;
     let file = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
-    let mut mutants = load(&file, &arguments.only)?;
-    if arguments.regressions {
-        mutants.retain(|mutant| mutant.regression.is_some());
-        if mutants.is_empty() {
-            return Err("none of these mutants has a regression test".to_owned());
+    let all = list::load(&file)?;
+    let mutants = list::select(&all, &arguments.only)?;
+    let witnesses = Mutex::new(Witnesses::load(file.with_file_name("witnesses.jsonl"), &all)?);
+    let copy = tree::copy_with(&root, &all)?;
+    if arguments.prepare {
+        println!("{}", copy.display());
+        return Ok(true);
+    }
+    let hunter = Hunter::new(tree::build(&copy)?, arguments)?;
+    let escaped = failures(&mutants, |mutant| {
+        let known = lock(&witnesses).of(mutant);
+        let witness = judge(&hunter, mutant, known.as_ref(), arguments)?;
+        if arguments.renew && known.as_ref() != Some(&witness) {
+            lock(&witnesses).replace(mutant, witness)?;
         }
-        for mutant in &mut mutants {
-            mutant.world = Stage::Regression;
+        Ok(())
+    });
+    if arguments.renew {
+        lock(&witnesses).save()?;
+    }
+    println!("{} of {} mutants are detected", mutants.len() - escaped, mutants.len());
+    if escaped > 0 && arguments.check {
+        println!("to find other witnesses, run: {} dev mutants --renew", super::cargo_run());
+    }
+    Ok(escaped == 0)
+}
+
+/// Runs a check for each mutant on all cores. Prints those that fail, and returns their number.
+fn failures(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
+    let failed = Mutex::new(0);
+    each_seed(0..to_u64(mutants.len()), (1, 1), processors(), |place| {
+        let mutant = mutants[to_usize(place)];
+        if let Err(error) = check(mutant) {
+            println!("FAILED {}: {error}", mutant.id);
+            *lock(&failed) += 1;
         }
-    }
-    for mutant in &mutants {
-        find(&read(&root.join(&mutant.file))?, mutant)?;
-    }
-    let workshop = SourceCopy::open(&root, arguments, &mutants)?;
-    workshop.join(&mut mutants)?;
-    if !arguments.without_control || mutants.iter().any(|mutant| mutant.number.is_some()) {
-        workshop.build_together(&mutants)?;
-    }
+        true
+    });
+    failed.into_inner().unwrap_or_default()
+}
+
+/// Returns a run that fails with a mutant, and passes without it.
+fn judge(
+    hunter: &Hunter<'_>,
+    mutant: &Mutant,
+    known: Option<&Witness>,
+    arguments: &Arguments,
+) -> Result<Witness, String> {
+    let found = detect(hunter, mutant, known, arguments)?;
+    let Some(witness) = Witness::of(mutant, &found) else {
+        return Err(match (arguments.check, known) {
+            (true, Some(_)) => "its witness no longer detects it".to_owned(),
+            (true, None) => "it has no witness".to_owned(),
+            (false, _) => format!("it survives {} seeds, and breaks the rule: {}", found.seeds, mutant.rule),
+        });
+    };
     if !arguments.without_control {
-        workshop.control(&mutants)?;
+        hunter.control(mutant, &witness)?;
     }
-    let time = if arguments.cost { "cpu s" } else { "seconds" };
-    println!(
-        "{:<34} {:<22} {:>6} {:>8} {:>7} {:>8}",
-        "mutant", "caught by", "seeds", time, "faults", "shrink s"
-    );
-    let mut results: Vec<(&Mutant, Verdict)> = Vec::new();
-    let mut unjudged = 0_usize;
-    let (alone, together): (Vec<&Mutant>, Vec<&Mutant>) =
-        mutants.iter().partition(|mutant| mutant.number.is_none());
-    for mutant in together.into_iter().chain(alone) {
-        let verdict = match workshop.judge(mutant, arguments) {
-            Ok(verdict) => verdict,
-            Err(error) => {
-                // The whole list takes long, so the remaining mutants are still tested.
-                println!("UNJUDGED {error}");
-                unjudged += 1;
-                continue;
+    if !arguments.check && (arguments.cost || known != Some(&witness)) {
+        let HuntResult { seeds, rule, processor_seconds, .. } = &found;
+        let rule = rule.as_deref().unwrap_or_default();
+        println!("{:<56} {seeds:>5} seeds {processor_seconds:>7.2} CPU s  {rule:.60}", mutant.id);
+    }
+    if let Witness::Scenario(scenario) = &witness {
+        if let Some(directory) = &arguments.plans {
+            super::write_if_new(
+                &directory.join(format!("{}.json", mutant.id)),
+                scenario.to_text().as_bytes(),
+            )?;
+        }
+        if arguments.ablate {
+            for kind in BTreeSet::from_iter(scenario.faults.iter().map(|window| window.fault.kind())) {
+                let verdict =
+                    if hunter.without(mutant, kind)?.seed.is_some() { "still dies" } else { "escapes" };
+                println!("{} {verdict} without {kind}", mutant.id);
             }
-        };
-        print_row(mutant, &verdict.catch, arguments.cost);
-        for (kind, is_caught) in &verdict.ablated {
-            let word = if *is_caught { "still dies" } else { "escapes" };
-            println!("    {word} without {kind}");
-        }
-        results.push((mutant, verdict));
-    }
-    if arguments.ablate {
-        print_ablation(&results);
-    }
-    if arguments.cost {
-        print_costs(&results);
-    }
-    Ok(print_score(&results) && unjudged == 0)
-}
-
-/// Returns the source tree that this program was built from.
-fn project() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
-    root.unwrap_or(Path::new(".")).to_owned()
-}
-
-fn print_row(mutant: &Mutant, catch: &HuntResult, shows_cost: bool) {
-    let name = if mutant.canary { format!("{} (canary)", mutant.id) } else { mutant.id.clone() };
-    let caught = catch.rule.as_deref().unwrap_or("SURVIVES");
-    let faults = catch.faults.map_or_else(|| "-".to_owned(), |faults| faults.to_string());
-    let (time, digits) = if shows_cost { (catch.processor_seconds, 2) } else { (catch.seconds, 1) };
-    println!(
-        "{name:<34} {caught:<22} {:>6} {time:>8.digits$} {faults:>7} {:>8.1}",
-        catch.seed.unwrap_or(catch.seeds),
-        catch.shrink_seconds
-    );
-}
-
-/// Prints which mutants escape without each kind of fault.
-fn print_ablation(results: &[(&Mutant, Verdict)]) {
-    let ids = |kind: &FaultKind, is_caught: bool| {
-        let those = results.iter().filter(|(_, verdict)| verdict.ablated.get(kind) == Some(&is_caught));
-        let names: Vec<&str> = those.map(|(mutant, _)| mutant.id.as_str()).collect();
-        if names.is_empty() { "-".to_owned() } else { names.join(", ") }
-    };
-    println!("\nfor each kind of fault: mutants that escape without it; mutants that are still detected");
-    for kind in FaultKind::ALL {
-        println!("{:<16} {}; {}", kind.name(), ids(kind, false), ids(kind, true));
-    }
-}
-
-/// Prints how much processor time the mutants survive. Those that a single test finds do not count.
-fn print_costs(results: &[(&Mutant, Verdict)]) {
-    let simulated =
-        results.iter().filter(|(mutant, verdict)| mutant.world.is_hunted() && verdict.catch.seed.is_some());
-    let mut costs: Vec<f64> = simulated.map(|(_, verdict)| verdict.catch.processor_seconds).collect();
-    costs.sort_by(f64::total_cmp);
-    let Some(last) = costs.len().checked_sub(1) else { return };
-    let part = |percent: usize| costs[last * percent / 100];
-    println!(
-        "\nCPU time to detect each of {} simulated mutants: half within {:.2} s, 90 % within {:.2} s, \
-         95 % within {:.2} s, all within {:.2} s",
-        costs.len(),
-        part(50),
-        part(90),
-        part(95),
-        part(100)
-    );
-}
-
-fn print_score(results: &[(&Mutant, Verdict)]) -> bool {
-    let killed = results.iter().filter(|(_, verdict)| verdict.catch.seed.is_some()).count();
-    let mut sizes: Vec<usize> = results.iter().filter_map(|(_, verdict)| verdict.catch.faults).collect();
-    sizes.sort_unstable();
-    println!("\nscore: {killed} of {} mutants killed", results.len());
-    if let Some(median) = sizes.get(sizes.len() / 2) {
-        println!("the median shrunk plan has {median} faults");
-    }
-    let is_slow = |(mutant, verdict): &&(&Mutant, Verdict)| {
-        mutant.canary && verdict.catch.seed.is_none_or(|seed| seed > 10)
-    };
-    let slow: Vec<&str> = results.iter().filter(is_slow).map(|(mutant, _)| mutant.id.as_str()).collect();
-    for id in &slow {
-        println!("CANARY {id} lives longer than 10 seeds");
-    }
-    for (mutant, verdict) in results {
-        if verdict.catch.seed.is_none() {
-            println!("SURVIVES {}: {}", mutant.id, mutant.rule);
         }
     }
-    let stale = results.iter().filter(|(_, verdict)| verdict.passes_its_regression_test);
-    let stale: Vec<&Mutant> = stale.map(|(mutant, _)| *mutant).collect();
-    for Mutant { id, regression, .. } in &stale {
-        let test = regression.as_deref().unwrap_or_default();
-        println!("STALE {test} passes with the mutant {id}: renew its scenario");
+    Ok(witness)
+}
+
+/// Tries the cheapest ways to detect a mutant first.
+fn detect(
+    hunter: &Hunter<'_>,
+    mutant: &Mutant,
+    known: Option<&Witness>,
+    arguments: &Arguments,
+) -> Result<HuntResult, String> {
+    let mut found = HuntResult::default();
+    if let Some(witness) = known.filter(|_| !arguments.cost) {
+        found = hunter.replay(mutant, witness)?;
+        if let (None, Witness::Scenario(scenario), false) = (found.seed, witness, arguments.check) {
+            found = hunter.reseed(mutant, scenario)?;
+        }
     }
-    killed == results.len() && slow.is_empty() && stale.is_empty()
+    if found.seed.is_some() || arguments.check { Ok(found) } else { hunter.search(mutant) }
 }

@@ -46,6 +46,17 @@ pub enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// Returns its name in a trace.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Outcome::Done { .. } => "done",
+            Outcome::Failed { .. } => "failed",
+            Outcome::Unknown => "unknown",
+        }
+    }
+}
+
 /// Number of calls by outcome.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Counts {

@@ -49,8 +49,8 @@ pub struct Recorded<M> {
     changes: Option<RefCell<Vec<(Context, Change)>>>,
     /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
     wrong_results: Cell<Option<u64>>,
-    /// Whether it behaves like a state machine that does not know its size.
-    hides_size: bool,
+    /// Whether it behaves like a state machine that leaves the methods for speed and size to their defaults.
+    has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
     marks: Cell<Marks>,
@@ -110,16 +110,16 @@ pub struct SessionEnd {
 }
 
 impl<M> Recorded<M> {
-    /// Wraps a state machine. Calls are recorded only if `is_watched` is true.
-    pub fn new(machine: M, is_watched: bool) -> Recorded<M> {
-        let (ended, wrong_results, hides_size, marks, condition, silent) = Default::default();
+    /// Wraps a state machine. Calls are recorded only if `records` is true.
+    pub fn new(machine: M, records: bool) -> Recorded<M> {
+        let (ended, wrong_results, has_default_methods, marks, condition, silent) = Default::default();
         Recorded {
             machine,
-            executed: is_watched.then(RefCell::default),
+            executed: records.then(RefCell::default),
             ended,
             changes: None,
             wrong_results,
-            hides_size,
+            has_default_methods,
             has_tickets: true,
             marks,
             condition,
@@ -143,7 +143,7 @@ impl<M> Recorded<M> {
             ended,
             changes: other.changes.clone(),
             wrong_results,
-            hides_size: other.hides_size,
+            has_default_methods: other.has_default_methods,
             has_tickets: other.has_tickets,
             marks,
             condition: other.condition.clone(),
@@ -151,9 +151,9 @@ impl<M> Recorded<M> {
         }
     }
 
-    /// Sets whether it behaves like a state machine that does not know its size.
-    pub(crate) fn hiding_size(self, hides_size: bool) -> Recorded<M> {
-        Recorded { hides_size, ..self }
+    /// Sets whether it leaves the methods for speed and size to their defaults. A state on disk needs its own.
+    pub(crate) fn with_default_methods(self, are_default: bool) -> Recorded<M> {
+        Recorded { has_default_methods: are_default && self.changes.is_none(), ..self }
     }
 
     /// Passes all commands on unchanged, because they come from an application that knows no tickets.
@@ -244,6 +244,34 @@ impl<M> Recorded<M> {
     }
 }
 
+/// A view of a state machine in which only the required methods are its own.
+struct Required<'a, M>(&'a M);
+
+impl<M: StateMachine> StateMachine for Required<'_, M> {
+    fn apply(&mut self, _: LogIndex, _: &[u8]) -> Bytes {
+        unreachable!("a view is never mutable")
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.0.query(query)
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
+        unreachable!("a view is never mutable")
+    }
+}
+
+impl<M: StateMachine> Recorded<M> {
+    /// Calls an optional method: that of the state machine, or its default.
+    fn optional<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
+        if self.has_default_methods { call(&Required(&self.machine)) } else { call(&self.machine) }
+    }
+}
+
 impl<M: StateMachine> StateMachine for Recorded<M> {
     fn rules(&self) -> Rules {
         self.machine.rules()
@@ -320,7 +348,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
         self.note_call();
-        self.machine.freeze_query(context, query)
+        self.optional(|machine| machine.freeze_query(context, query))
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
@@ -343,7 +371,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn grows(&self, command: &[u8]) -> bool {
         self.note_call();
-        self.machine.grows(self.bare(command))
+        self.optional(|machine| machine.grows(self.bare(command)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
@@ -357,7 +385,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
         self.note_call();
-        self.machine.changed_keys(after)
+        self.optional(|machine| machine.changed_keys(after))
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -373,24 +401,23 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
         self.note_call();
-        let is_larger =
-            self.machine.is_larger_than(bytes).filter(|_| !self.hides_size || self.changes.is_some());
+        let is_larger = self.optional(|machine| machine.is_larger_than(bytes));
         self.marks.update(|marks| marks.asked(bytes, is_larger));
         is_larger
     }
 
     fn verifier(&self) -> Option<Decoder> {
         self.note_call();
-        self.machine.verifier()
+        self.optional(|machine| machine.verifier())
     }
 
     fn freeze(&self) -> Frozen {
         self.note_call();
-        self.machine.freeze()
+        self.optional(|machine| machine.freeze())
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        self.machine.decoder()
+        self.optional(|machine| machine.decoder())
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {

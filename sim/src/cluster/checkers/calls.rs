@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use rivven_cluster::partition::metadata::Partition;
-use rivven_cluster::primitives::to_u64;
+use rivven_cluster::primitives::{saturating_u64, to_u64};
 
 use super::liveness::{Liveness, judged, lacks_session};
 use super::service::{CallReport, Needs, Service};
@@ -14,12 +14,14 @@ use crate::cluster::scenario::shape::Shape;
 /// Most elections that a healthy quorum may hold while it is judged: a resignation, and the return of a preferred voter.
 const ELECTIONS_MAX: u64 = 3;
 
+/// Time after the last fault in which a cluster should have formed, in milliseconds.
+const FORMING_TIME: u64 = 5000;
+
 impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn called(&mut self, report: CallReport) {
         let began = Duration::from_nanos(report.began);
-        let Some((rule, times)) = &self.service.judged else { return };
-        let rule = *rule;
+        let Some((rule, times)) = self.service.judged(self.recovery) else { return };
         if !times.contains(&began) || !times.contains(&self.now) {
             return;
         }
@@ -62,17 +64,21 @@ impl Checkers {
     /// Checks that the leadership of a healthy quorum does not flap.
     pub(super) fn judge_election(&mut self, node: u64) {
         self.service.leads(node, self.copies.metadata(), self.now);
-        if self
-            .service
-            .judged
-            .as_ref()
-            .is_some_and(|(rule, times)| *rule == Rule::Availability && times.contains(&self.now))
-        {
+        let judged = self.service.judged(self.recovery);
+        if judged.is_some_and(|(rule, times)| rule == Rule::Availability && times.contains(&self.now)) {
             self.service.elections += 1;
             let what = format!("node {node} wins election {} of a healthy quorum", self.service.elections);
             let verdict =
                 if self.service.elections > ELECTIONS_MAX { broken(Rule::Leadership, what) } else { Ok(()) };
             self.judge(Rule::Leadership, verdict);
+        }
+    }
+
+    /// Records that the Raft leader has halted. A faulty node may have worked until now, for example in space that its
+    /// disk had reserved.
+    pub(super) fn leader_halts(&mut self, node: u64) {
+        if self.service.is_first_halt_of_sick_node(node, self.now) {
+            self.disturbed(Exemption::LateHalt, saturating_u64(self.now.as_millis()));
         }
     }
 
@@ -88,44 +94,25 @@ impl Checkers {
 
     /// Records that the cluster has not formed before its lasting faults, so that it has no quorum.
     pub fn cannot_form(&mut self) {
-        self.service.judged = None;
+        self.service.trial = None;
         self.exempt(Exemption::FounderMissing);
     }
 
-    /// Records the progress of a large state that the quorum awaits. `now` is in milliseconds.
-    ///
-    /// Progress restarts the recovery time, unless that has already expired or the transfer has taken too long.
-    pub(crate) fn quorum_awaits_state(&mut self, shape: &Shape, bytes: u64, now: u64) {
-        let deadline = shape.faults_until.max(self.awaited_until) + shape.service_bound();
-        // The rows cross the link up to three times: until the refusal, for the estimate, and into the database.
-        let bits_max = 3 * 8 * shape.on_disk.map_or(0, |limits| limits.capacity);
-        let latest = shape.faults_until + shape.service_bound() + bits_max / shape.link_kbits.max(1);
-        if bytes > self.awaited_bytes && now < deadline.min(latest) {
-            self.awaited_until = now;
+    /// Returns the founders whose disk was damaged before the cluster had formed, once that is overdue. Their refusal
+    /// advises to empty the data folder.
+    pub fn stuck_founders(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
+        if now < shape.faults_until + FORMING_TIME || self.formation.has_formed() {
+            return Vec::new();
         }
-        self.awaited_bytes = bytes;
-    }
-
-    /// Returns for how many milliseconds after the faults the quorum has awaited a large state.
-    pub(crate) fn awaited_for(&self, shape: &Shape) -> u64 {
-        self.awaited_until.saturating_sub(shape.faults_until)
-    }
-
-    /// Returns a shape in which the recovery begins once the quorum has the state that it awaited.
-    pub(super) fn with_awaited_state(&self, shape: &Shape) -> Shape {
-        Shape {
-            faults_until: shape.faults_until.max(self.awaited_until),
-            quorum_until: shape.quorum_until.max(self.awaited_until),
-            ..shape.clone()
+        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.has_set_aside(*node)).collect();
+        if !stuck.is_empty() {
+            self.disturbed(Exemption::FounderMissing, now);
         }
+        stuck
     }
 
     /// Checks the calls of the application's clients, in any run.
     pub(super) fn judge_liveness(&mut self, shape: &Shape, history: &History) {
-        if self.awaited_until > shape.faults_until {
-            self.exempt(Exemption::QuorumFetches);
-        }
-        let shape = &self.with_awaited_state(shape);
         self.count_all(Rule::Liveness, to_u64(judged(shape, history).count()));
         self.note(Liveness::judge(shape, history));
         for _ in judged(shape, history).filter(|operation| lacks_session(operation)) {

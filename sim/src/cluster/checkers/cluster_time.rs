@@ -68,6 +68,8 @@ pub struct ClusterTime {
     owed: SortedMap<Term, (LogIndex, Duration)>,
     /// Index and time of the last committed entry that has a time.
     last: (LogIndex, Duration),
+    /// Simulated time at which that entry was appended.
+    last_appended: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
     /// The present such time, and the longest one since the last committed entry with a time.
@@ -151,12 +153,21 @@ impl ClusterTime {
         self.appended.retain(|(of, _), _| *of <= term);
     }
 
+    /// Returns the simulated time since which the clocks of the nodes have measured the time of the next entry.
+    pub fn last_appended(&self) -> Duration {
+        self.last_appended
+    }
+
     /// Checks the next committed entry, before which the cluster has this feature level.
     pub fn committed(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         self.time = self.time.max(time.elapsed());
         let (index, before) = core::mem::replace(&mut self.last, (at.index, time.elapsed()));
+        let appended = self.appended.range((at.term, at.index)..).next();
+        let appended = appended.filter(|((term, _), _)| *term == at.term).map(|(_, appended)| *appended);
+        self.last_appended = appended.unwrap_or(self.last_appended);
+        let behind = appended.map(|appended| appended.saturating_sub(self.time));
         let Quiet { last, since, until, .. } = core::mem::take(&mut self.longest);
         if self.has_deadline
             && (index..at.index).contains(&last)
@@ -178,11 +189,7 @@ impl ClusterTime {
             );
             return broken(Rule::Leases, what);
         }
-        let appended =
-            self.appended.range((at.term, at.index)..).next().filter(|((term, _), _)| *term == at.term);
-        let Some(behind) = appended.map(|(_, appended)| appended.saturating_sub(self.time)) else {
-            return Ok(());
-        };
+        let Some(behind) = behind else { return Ok(()) };
         match self.slowest {
             Some((index, most)) if behind + ROUNDING < most => {
                 let what = format!(
@@ -190,6 +197,8 @@ impl ClusterTime {
                     at.index,
                     most - behind
                 );
+                // If a wrong clock excuses this gain, the later entries count from here.
+                self.slowest = Some((at.index, behind));
                 return broken(Rule::Leases, what);
             }
             Some((_, most)) if behind <= most => {}

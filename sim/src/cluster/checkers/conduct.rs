@@ -8,7 +8,7 @@ use rivven_cluster::raft::{Body, Role};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
-use super::{Checkers, Rule};
+use super::{Checkers, Exemption, Rule};
 
 impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
@@ -34,9 +34,7 @@ impl Checkers {
         }
         let verdict = self.links.output(node, output).and(self.forwards.output(node, output));
         self.note(verdict);
-        if let Some(time) = &mut self.cluster_time {
-            time.output(node, output, self.now);
-        }
+        self.cluster_time.output(node, output, self.now);
         if let Output::Write(batch) = output {
             self.disruption.note_entries(node, &batch.entries);
         }
@@ -50,10 +48,9 @@ impl Checkers {
         self.count_all(Rule::Disruption, matches!(message.body, Body::Vote(_)).into());
         let verdict = self.disruption.sends(node, message);
         self.note(verdict);
-        if let Some(votes) = &mut self.votes {
-            let verdict = votes.sends(node, message, self.now, self.promise);
-            self.note(verdict);
-        }
+        let verdict = self.votes.sends(node, message, self.now, self.promise);
+        let is_excused = !self.has_read_leases && self.clocks.distort(self.promise, self.now);
+        self.note_unless(is_excused, Exemption::UnevenClocks, verdict);
         let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);
         if message.body == Body::TimeoutNow && leaves(node) && leaves(to.value()) {
             let verdict = self.procedures.transfers_among_leavers(message.term);

@@ -102,7 +102,6 @@ pub enum Observation {
 /// The log of a run with the coordination workload, and all observations.
 #[derive(Clone, Default)]
 pub struct Coordination {
-    are_clocks_even: bool,
     /// Simulated time in nanoseconds.
     now: u64,
     /// Index up to which the log was read, and the feature level there.
@@ -146,14 +145,14 @@ impl Observation {
 }
 
 impl Coordination {
-    /// Begins before the first entry of the log. The clocks are even if none of them jumps or drifts.
-    pub fn new(are_clocks_even: bool) -> Coordination {
-        Coordination { are_clocks_even, read: BIRTH.index, ..Coordination::default() }
+    /// Begins before the first entry of the log.
+    pub(super) fn new() -> Coordination {
+        Coordination { read: BIRTH.index, ..Coordination::default() }
     }
 
     /// Begins the branch of a survivor whose disk `held` this log, and whose log continues at `base`.
     pub fn continues_alone(&mut self, held: &Durable, last: LogIndex, base: LogIndex) {
-        let lost = core::mem::replace(self, Coordination::new(self.are_clocks_even));
+        let lost = core::mem::replace(self, Coordination::new());
         let saved = held.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
         for (index, entry, level) in lost.log.iter().filter(|(index, ..)| *index <= saved) {
             self.level = *level;
@@ -317,28 +316,36 @@ impl Coordination {
     }
 
     /// Judges all rules. Returns nothing if an entry is missing.
-    pub fn judge(&self, shape: &Shape) -> Vec<Verdict> {
-        let mut verdicts = self.lost.as_ref().map(|(lost, _)| lost.judge(shape)).unwrap_or_default();
+    ///
+    /// `is_excused` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
+    pub fn judge(
+        &self,
+        shape: &Shape,
+        is_excused: &mut dyn FnMut(Duration, Duration) -> bool,
+    ) -> Vec<Verdict> {
+        let mut verdicts =
+            self.lost.as_ref().map(|(lost, _)| lost.judge(shape, is_excused)).unwrap_or_default();
         if self.is_incomplete {
             return verdicts;
         }
         let changes = self.transactions.changes();
         let healed = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
         let healthy_since = (healed + shape.service_bound()) * 1_000_000;
+        let lifetime_max = Duration::from_secs(LIFETIME_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.
         let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
             && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
             self.leases.judge(self.read, self.applied),
-            if self.are_clocks_even { self.leases.judge_promises() } else { Ok(()) },
+            self.leases.judge_promises(is_excused),
             if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
             groups::judge_owners(changes),
             groups::judge_commits(changes, &self.sessions),
             self.leases.judge_delays(healthy_since, delay_max),
             self.transactions.judge(self.read, self.applied),
             self.watches.judge(changes, self.read),
-            self.locks.judge(changes, self.read, self.are_clocks_even),
+            self.locks.judge(changes, self.read, &mut |at| is_excused(lifetime_max, at)),
         ]);
         verdicts
     }
@@ -397,7 +404,7 @@ mod tests {
     #[test]
     fn checker_interprets_the_log_like_a_node() {
         let (mut state, mut machine) = (ClusterState::default(), Recorded::new(KeyValue::default(), true));
-        let mut checker = Coordination::new(true);
+        let mut checker = Coordination::new();
         for (index, (seconds, proposal)) in (2..).map(LogIndex::new).zip(log()) {
             let entry = proposal.seal(ClusterTime::default().after(Duration::from_secs(seconds)));
             let level = state.metadata().feature_level();
@@ -412,7 +419,7 @@ mod tests {
         }
         let shape = Shape::light(1);
         assert!(
-            checker.judge(&shape).iter().any(Result::is_err),
+            checker.judge(&shape, &mut |_, _| false).iter().any(Result::is_err),
             "no state machine has learned of the end of the session"
         );
         let ended = machine.take_ended();
@@ -420,10 +427,10 @@ mod tests {
         for end in ended {
             checker.session_ended(end);
         }
-        assert_eq!(checker.judge(&shape), vec![Ok(()); 9]);
+        assert_eq!(checker.judge(&shape, &mut |_, _| false), vec![Ok(()); 9]);
         assert_eq!(checker.lasting_session(), None);
         assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);
         checker.committed(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);
-        assert_eq!(checker.judge(&shape), [], "an entry is missing");
+        assert_eq!(checker.judge(&shape, &mut |_, _| false), [], "an entry is missing");
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::scenario::conditions::Trial;
+use crate::cluster::scenario::conditions::{Program, Trial};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::FaultKind;
 
@@ -93,7 +93,7 @@ exemptions! {
     DeposedLeader "a node is ready by the word of a deposed leader" WIDER_RULES,
     NoSpareReplica "an operator stops a node that a partition needs"
         Ground::Open("A topic's replication factor cannot be changed"),
-    FounderMissing "a cluster cannot form beside a lasting fault"
+    FounderMissing "a cluster cannot form without one of its founders"
         limit("all initial members must be running until the cluster has formed"),
     StrandedNewcomer "a joining node knows only lost nodes"
         limit("A joining node needs the address of a running member."),
@@ -127,11 +127,11 @@ exemptions! {
     DamagedNodeExcused "a node with a damaged disk may quarantine its store, or refuse to start"
         guarantee("A node whose damaged disk may have lost Raft state stays out of the cluster"),
     PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
-    WrongProgramSnapshot "a wrong program saves a snapshot, and most rules end"
+    WrongProgramSnapshot "a wrong program waits until the log names the right one, or its snapshot ends most rules"
         Ground::Open("A wrong binary can save a snapshot in the directory of a new node"),
     SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
-    SurvivorLacksState "a survivor that had no state to keep, or no room for it, ends the run"
+    SurvivorLacksState "a node without its state is not backed up, and as a survivor it ends the run"
         Ground::Open("A node that is short of space deletes its on-disk state before it has the new copy"),
     SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
         Ground::Open("A node can refuse an on-disk state that would fit"),
@@ -142,14 +142,27 @@ exemptions! {
         guarantee("Such a client can lose its leases, and a write in flight can end with an unknown outcome."),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
         Ground::Open("A node with a slow disk applies a policy change late"),
-    ForgeryDropped "a node that has halted or restores a snapshot drops a forged message without counting it" WIDER_RULES,
+    ForgeryDropped "a node that has halted, lags or lacks its state drops a forged message without counting it" WIDER_RULES,
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
-    UnevenClocks "timing is not judged after a clock has jumped or drifted" WIDER_RULES,
+    UnevenClocks "a lease or a promise ends early during which a clock has jumped or drifted" WIDER_RULES,
+    RecordAges "the ages of records are not judged after a clock fault, or in the turmoil world" WIDER_RULES,
+    SlowProgress "a cluster gets more time to settle while a transfer advances, or a job is delayed" WIDER_RULES,
     LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,
     IncompleteLog "a result is not judged that depends on an unseen entry or an eviction" WIDER_RULES,
-    CalmHosts "on trial, background jobs are short, and no node is replaced by its image" WIDER_RULES,
-    EndsWhenServed "a run that is not on trial ends after two seconds of service" WIDER_RULES,
+    CalmHosts "on trial, hosts are fast enough for their timeouts, and no node is replaced by its image" WIDER_RULES,
+    EndsWhenServed "off trial, a run ends after two seconds of service, and the calls of programs may fail" WIDER_RULES,
     PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
+    LightLoad "the load is light where the limits of Raft are tiny" WIDER_RULES,
+    ClockAtFirstRecord "a node without records starts with a correct wall clock"
+        Ground::Open("A wall clock that is behind at a node's first record can make retention delete it early"),
+    LostNodesUnreachable "clients do not reach a lost node that has returned"
+        guarantee("accept writes before they meet the new cluster"),
+    SparedDisk "scrubs, repairs, tidying and databases meet only some of the disk faults" OPERATIONS,
+    UncheckedRead "a read is not judged that precedes the first transaction, the ledger or a group's first record" WIDER_RULES,
+    UncheckedCopy "a replica, database or backup that has lost data once is not judged complete" WIDER_RULES,
+    EarlyFault "the first feature level is not judged after an early fault"
+        compatibility("unless an initial member stops in the first 10 s"),
+    SlowSnapshot "a caller stops waiting for a snapshot" WIDER_RULES,
     OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
         compatibility("Restricting a client ends the leases that it opened below level 5."),
 }
@@ -157,12 +170,15 @@ exemptions! {
 impl Exemption {
     /// Returns the exemptions that follow from the plan of a run.
     pub(super) fn of_plan(scenario: &Scenario) -> impl Iterator<Item = Exemption> {
-        use FaultKind::{Decay, FounderDamaged, FounderEmptied, Recovery, Restore, WallClock, WrongFounder};
+        use FaultKind::{Ailment, Decay, FailedSync, FounderDamaged, FounderEmptied, FullDisk, Misdirection};
+        use FaultKind::{ReadErrors, Recovery, Restore, WallClock, WrongDatabase, WrongFounder};
         let shape = &scenario.shape;
         let has =
             |is_it: fn(FaultKind) -> bool| scenario.faults.iter().any(|window| is_it(window.fault.kind()));
         let is_prepared = |kind: FaultKind| {
-            kind.is_procedure() || kind == WrongFounder || (Recovery..=FaultKind::Divergence).contains(&kind)
+            kind.is_procedure()
+                || matches!(kind, WrongFounder | WrongDatabase | Ailment)
+                || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
         let wipes_founder = has(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
@@ -175,12 +191,18 @@ impl Exemption {
             (Exemption::FounderWipedInCalm, wipes_founder && !shape.has_founding_record),
             (Exemption::PreparedOperation, has(is_prepared) && shape.trial != Some(Trial::Graceful)),
             (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
+            (
+                Exemption::SparedDisk,
+                has(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
+            ),
+            (Exemption::LightLoad, shape.is_narrow()),
+            (Exemption::RecordAges, has_records && is_turmoil),
+            (Exemption::UncheckedRead, shape.uses_transactions() || shape.program == Program::MapUpgrade),
             (Exemption::UnboundedStorage, true),
             (Exemption::CarefulClients, true),
-            (Exemption::UnevenClocks, !scenario.has_even_clocks()),
             (Exemption::LargeRun, shape.is_crowded()),
             (Exemption::CalmHosts, shape.trial.is_some()),
-            (Exemption::EndsWhenServed, shape.ends_early && shape.trial.is_none()),
+            (Exemption::EndsWhenServed, shape.trial.is_none()),
             (Exemption::PlacementLeftAlone, has_records && has(FaultKind::is_procedure)),
         ];
         all.into_iter().filter(|(_, applies)| *applies).map(|(exemption, _)| exemption)

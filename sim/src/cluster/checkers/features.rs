@@ -58,15 +58,18 @@ impl Features {
     /// Creates the checker for a scenario.
     pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
         // Upgrades of the application begin after a third of the time with faults.
-        let disturbed_at = faults
-            .iter()
-            .map(|window| window.begins)
-            .filter(|at| *at > 0)
-            .fold(shape.faults_until / 3, u64::min);
+        let upgraded_at = if app.releases() > 1 { shape.faults_until / 3 } else { u64::MAX };
+        let disturbed_at =
+            faults.iter().map(|window| window.begins).filter(|at| *at > 0).fold(upgraded_at, u64::min);
         let is_judged = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
         let holds_until = Duration::from_millis(if is_judged { shape.election_min } else { 0 });
         let version = *app.machine_of(1).rules().versions().end();
         Features { holds_until, version, ..Features::default() }
+    }
+
+    /// Returns whether the level of the first commands is judged.
+    pub(super) fn judges_first_level(&self) -> bool {
+        !self.holds_until.is_zero()
     }
 
     /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.

@@ -26,11 +26,6 @@ impl Checkers {
         self.health.last = Some((began, health));
     }
 
-    /// Returns whether the last answer of `cluster_health` names no leader.
-    pub(crate) fn health_lacks_leader(&self) -> bool {
-        self.health.last.as_ref().is_some_and(|(_, health)| health.leader.is_none())
-    }
-
     /// Describes what the cluster has reported since this time, unless it is that the nodes in `present` have recovered.
     pub fn complaint(&self, since: Duration, present: &BTreeSet<u64>) -> Option<String> {
         let Some((_, health)) = self.health.last.as_ref().filter(|(began, _)| *began >= since) else {

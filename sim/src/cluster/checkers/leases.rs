@@ -69,6 +69,7 @@ struct Open {
 
 #[derive(Clone)]
 struct Ended {
+    lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
     /// Simulated time when the entry was committed, in nanoseconds; 0 if the client has ended the session.
@@ -93,9 +94,9 @@ impl Leases {
             due.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
         for (ends, session) in &due {
-            self.open.remove(session);
+            let lifetime = self.open.remove(session).expect("it was open").lifetime;
             if level >= LEASES {
-                let ended = Ended { delay: self.time - *ends, committed: now };
+                let ended = Ended { lifetime, delay: self.time - *ends, committed: now };
                 self.ended.insert(SessionEnd { session: *session, index }, ended);
             }
         }
@@ -186,7 +187,7 @@ impl Leases {
         if level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
-            self.ended.insert(end, Ended { delay: Duration::ZERO, committed: 0 });
+            self.ended.insert(end, Ended { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: 0 });
             return Renewed::Ends;
         }
         self.renewals += 1;
@@ -211,10 +212,11 @@ impl Leases {
     }
 
     /// Checks that no session has expired before the time that its client was promised.
-    pub fn judge_promises(&self) -> Verdict {
+    pub fn judge_promises(&self, is_excused: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
         let expired = self.ended.iter().filter(|(_, ended)| ended.committed > 0);
         let mut early = expired.filter_map(|(end, ended)| {
-            Some((end, self.relied_on.get(&end.session)?.checked_sub(ended.committed)?))
+            let early = self.relied_on.get(&end.session)?.checked_sub(ended.committed)?;
+            (!is_excused(ended.lifetime, Duration::from_nanos(ended.committed))).then_some((end, early))
         });
         match early.next() {
             None => Ok(()),

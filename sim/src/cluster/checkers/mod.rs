@@ -60,6 +60,7 @@ mod read_indexes;
 mod read_leases;
 mod readiness;
 mod records;
+mod recovery;
 mod resources;
 mod retained;
 mod service;
@@ -70,6 +71,7 @@ mod stored;
 mod survivor;
 mod tally;
 mod transactions;
+mod uneven_clocks;
 mod watches;
 mod wiring;
 
@@ -135,9 +137,11 @@ use self::promises::Promises;
 use self::read_indexes::ReadIndexes;
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
+use self::recovery::Recovery;
 pub(crate) use self::resources::LogUsage;
 use self::service::Service;
 use self::steps::Steps;
+use self::uneven_clocks::UnevenClocks;
 use crate::kit::rule::broken;
 
 /// All checkers of a run.
@@ -174,14 +178,14 @@ pub struct Checkers {
     /// The IDs that joining nodes were given.
     enrolled: BTreeSet<NodeId>,
     groups: Groups,
-    /// `None` once a clock has jumped or drifted.
-    cluster_time: Option<ClusterTime>,
+    cluster_time: ClusterTime,
     read_indexes: ReadIndexes,
     read_leases: ReadLeases,
     readiness: Readiness,
     procedures: Procedures,
-    /// `None` if the clock of a node may be too fast for read leases.
-    votes: Option<Promises>,
+    votes: Promises,
+    /// Whether leaders use read leases, so that no clock is too uneven for the promises of the voters.
+    has_read_leases: bool,
     disruption: Disruption,
     steps: Steps,
     machines: Machines,
@@ -197,10 +201,8 @@ pub struct Checkers {
     pub(crate) backup_bytes: usize,
     /// Bytes that the nodes without their state have fetched so far.
     pub(crate) fetched_bytes: u64,
-    /// Bytes fetched of a large state that the quorum awaits.
-    awaited_bytes: u64,
-    /// Time at which they last grew, in milliseconds.
-    awaited_until: u64,
+    pub(crate) recovery: Recovery,
+    clocks: UnevenClocks,
     service: Service,
     health: Health,
     conservation: Conservation,
@@ -260,6 +262,15 @@ impl Checkers {
         let Err(violation) = verdict else { return };
         if !self.has_failed() && !self.ignored.contains(&violation.rule) {
             self.violation = Some(violation);
+        }
+    }
+
+    /// Records the verdict of a checker, or the exemption that excuses a violation.
+    fn note_unless(&mut self, is_excused: bool, exemption: Exemption, verdict: Verdict) {
+        if verdict.is_err() && is_excused {
+            self.exempt(exemption);
+        } else {
+            self.note(verdict);
         }
     }
 
@@ -324,7 +335,3 @@ impl Checkers {
 fn newest_metadata<'a>(copies: &'a CompleteCopies, shown: &'a MetadataRules) -> Option<&'a Metadata> {
     copies.metadata().or_else(|| shown.newest())
 }
-
-// The name in earlier releases.
-#[doc(hidden)]
-pub use self::records::ClientResponse as Told;

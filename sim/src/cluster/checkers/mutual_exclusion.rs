@@ -1,9 +1,10 @@
 //! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: all recipes.)
 //!
 //! In log order, a participant may proceed only when the earlier entries that block it are deleted, which also makes fencing
-//! tokens increase. In real time, their holders must have stopped relying on them by then. The real-time check applies only
-//! if all clocks run at the same speed.
+//! tokens increase. In real time, their holders must have stopped relying on them by then. A clock that jumps or drifts
+//! during a lease can break that.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -92,7 +93,14 @@ impl MutualExclusion {
     }
 
     /// Checks all holders against the changes of the log, which was read up to `read`.
-    pub fn judge(&self, changes: &[Change<Entry>], read: LogIndex, are_clocks_even: bool) -> Verdict {
+    ///
+    /// `is_excused` tells whether a wrong clock may have ended a lease early at this time.
+    pub fn judge(
+        &self,
+        changes: &[Change<Entry>],
+        read: LogIndex,
+        is_excused: &mut dyn FnMut(Duration) -> bool,
+    ) -> Verdict {
         let places = places(changes);
         if let Some((token, QueueEntry { key, .. })) =
             places.iter().find(|(token, place)| self.has_left(place.key, **token))
@@ -130,8 +138,10 @@ impl MutualExclusion {
                     format!("{tenure:?} passed a barrier that was never full"),
                 );
             }
-            if are_clocks_even {
-                self.judge_time(tenure)?;
+            if let Err(overlap) = self.judge_time(tenure)
+                && !is_excused(Duration::from_nanos(tenure.from))
+            {
+                return Err(overlap);
             }
         }
         Ok(())
@@ -201,7 +211,7 @@ mod tests {
         let mode = if first == Turn::Shared { "shared" } else { "alone" };
         let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
         assert_eq!(checker.passed_on(&changes, &BTreeSet::from([index(8)])), 1);
-        checker.judge(&changes, index(9), are_clocks_even).is_ok()
+        checker.judge(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
     }
 
     #[test]
@@ -236,7 +246,7 @@ mod tests {
                 .then(Operation::get(created.key.clone()))
                 .then(Operation::delete(created.key.clone()));
             checker.executed(index(at), &removal);
-            checker.judge(&[created], index(9), true).is_ok()
+            checker.judge(&[created], index(9), &mut |_| false).is_ok()
         };
         assert_eq!([passes_if_left_at(7), passes_if_left_at(5)], [true, false]);
     }

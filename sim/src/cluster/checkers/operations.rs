@@ -1,11 +1,12 @@
 //! (Ours) Passes what operators see and do to the checkers of readiness and procedures.
 
+use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Node;
 use rivven_cluster::state_machine::StateMachine;
 
-use super::readiness::Ready;
-use super::{Checkers, Rule};
+use super::readiness::Readiness;
+use super::{Checkers, Exemption, Rule};
 
 impl Checkers {
     /// Checks the health that `node` reports.
@@ -18,14 +19,21 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
-        let metadata = machine.metadata();
-        if machine.health().ready.is_ok() {
-            let ready = Ready { applied: indexes.applied, members, metadata };
-            self.judge(
-                Rule::Readiness,
-                self.readiness.judge(id, &ready, self.procedures.predecessors(id), self.now),
-            );
+        if machine.health().ready.is_err() {
+            return;
         }
+        let log = self.readiness.judge_log(id, indexes.applied, self.now);
+        self.note_unless(self.readiness.is_misled(id, self.now), Exemption::DeposedLeader, log);
+        let predecessors = self.procedures.predecessors(id);
+        self.judge(Rule::Readiness, Readiness::judge_duties(id, members, machine.metadata(), predecessors));
+    }
+
+    /// Reports that a backup, a recovery or a restore has failed on a disk without a fault.
+    pub(crate) fn cannot_operate(&mut self, node: u64, error: &BackupError) {
+        self.broken(
+            Rule::Invariant,
+            format!("an operator can do nothing with the sound disk of node {node}: {error}"),
+        );
     }
 
     /// Records that an operator stops a node.

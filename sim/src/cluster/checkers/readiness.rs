@@ -16,16 +16,6 @@ use super::{Rule, Verdict, broken};
 /// Longest time for which a successful catch-up check counts: six seconds, on the slowest clock.
 pub(super) const VALID: Duration = Duration::from_secs(11);
 
-/// What a node knows when it reports that it is ready.
-pub struct Ready<'a> {
-    /// Last index that it has applied.
-    pub applied: LogIndex,
-    /// The members of its cluster.
-    pub members: &'a Membership,
-    /// Its metadata.
-    pub metadata: &'a Metadata,
-}
-
 /// Remembers what each node must have caught up with.
 #[derive(Clone, Default)]
 pub struct Readiness {
@@ -56,20 +46,31 @@ impl Readiness {
         self.misled.insert(node, now);
     }
 
-    /// Checks a node that reports that it is ready. It replaces the nodes in `predecessors`.
-    pub fn judge(&self, node: NodeId, ready: &Ready<'_>, predecessors: &[NodeId], now: Duration) -> Verdict {
-        let Ready { applied, members, metadata } = ready;
-        let violation =
-            |why: String| broken(Rule::Readiness, format!("node {node} is ready, although {why}"));
+    /// Returns whether a deposed leader may have told a node that it has caught up.
+    pub fn is_misled(&self, node: NodeId, now: Duration) -> bool {
+        self.misled.get(&node.value()).is_some_and(|at| now < *at + VALID)
+    }
+
+    /// Checks that a node which reports that it is ready has caught up.
+    pub fn judge_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
         let earlier = self.commits.front().filter(|(at, _)| *at + VALID <= now).map(|(_, index)| index);
-        let is_misled = self.misled.get(&node.value()).is_some_and(|at| now < *at + VALID);
-        if let Some(due) =
-            earlier.max(self.started.get(&node.value())).filter(|due| applied < *due && !is_misled)
-        {
-            return violation(format!(
-                "it has applied only {applied}, and {due} was committed before its last check"
-            ));
+        match earlier.max(self.started.get(&node.value())).filter(|due| applied < **due) {
+            None => Ok(()),
+            Some(due) => unready(
+                node,
+                &format!("it has applied only {applied}, and {due} was committed before its last check"),
+            ),
         }
+    }
+
+    /// Checks the role and the replicas of such a node. It replaces the nodes in `predecessors`.
+    pub fn judge_duties(
+        node: NodeId,
+        members: &Membership,
+        metadata: &Metadata,
+        predecessors: &[NodeId],
+    ) -> Verdict {
+        let violation = |why: String| unready(node, &why);
         if let Some(former) = predecessors.iter().find(|former| members.is_voter(**former)) {
             return violation(format!("its predecessor {former} is a voter"));
         }
@@ -91,6 +92,10 @@ impl Readiness {
     }
 }
 
+fn unready(node: NodeId, why: &str) -> Verdict {
+    broken(Rule::Readiness, format!("node {node} is ready, although {why}"))
+}
+
 /// Finds a partition of a node, and describes it.
 fn find(metadata: &Metadata, node: NodeId, is_it: impl Fn(&Partition) -> bool) -> Option<String> {
     let mut held = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
@@ -110,8 +115,8 @@ mod tests {
         checker.started(2);
         checker.committed(LogIndex::new(9), Duration::from_secs(1));
         let passes = |applied, predecessors: &[NodeId], seconds| {
-            let ready = Ready { applied: LogIndex::new(applied), members: &members, metadata: &metadata };
-            checker.judge(node, &ready, predecessors, Duration::from_secs(seconds)).is_ok()
+            let log = checker.judge_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
+            log.and(Readiness::judge_duties(node, &members, &metadata, predecessors)).is_ok()
         };
         assert_eq!([passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former], 2)], [true, false, false]);
     }

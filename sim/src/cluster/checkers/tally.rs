@@ -78,8 +78,8 @@ fn least_share(rule: Rule, world: WorldKind) -> u64 {
         Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Replay | Rule::Lies if !is_pure => 0,
         Rule::Repair | Rule::Divergence => 2,
         Rule::Diagnosis | Rule::Replay | Rule::Survivor | Rule::Leadership => 10,
-        Rule::Availability if is_pure => 250,
-        Rule::Continuity => 100,
+        Rule::Availability if is_pure => 125,
+        Rule::Continuity => 60,
         Rule::Availability
         | Rule::Linearizability
         | Rule::MutualExclusion

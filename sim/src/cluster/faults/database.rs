@@ -27,7 +27,8 @@ pub fn add_database(
 ) {
     // Only a snapshot in memory can be unreadable.
     let is_in_memory = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
-    if !stream.chance(1, 3) || shape.program == Program::Map || kind == Kind::Large || is_in_memory {
+    let is_in_memory = is_in_memory || shape.has_default_methods || shape.program == Program::Map;
+    if !stream.chance(1, 3) || is_in_memory || shape.is_large() {
         return;
     }
     let journal_bytes = *pick(stream, &[0, 0, 2000, 1 << 30]);

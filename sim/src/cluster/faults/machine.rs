@@ -26,9 +26,12 @@ pub fn add_machine(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    shape.offloads = stream.chance(1, 2);
+    // Only a state machine that verifies its snapshots notices that they are unreadable.
+    let verifies = faults.iter().any(|window| window.fault == Fault::UnreadableState);
+    shape.has_default_methods = shape.has_defaults || (stream.chance(1, 6) && !verifies && !shape.is_large());
+    shape.offloads = stream.chance(1, 2) || shape.has_default_methods;
     shape.sets_alarms = stream.chance(1, 2) && shape.program == Program::Ledger;
-    if world != WorldKind::Pure || kind == Kind::Large {
+    if world != WorldKind::Pure || shape.is_large() {
         return;
     }
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
@@ -39,7 +42,7 @@ pub fn add_machine(
     if matches!(kind, Kind::Short | Kind::Lasting) {
         match plan.stream.below(24) {
             0 | 1 => plan.poison(),
-            2 | 3 => plan.failing_restore(),
+            2 | 3 if !plan.shape.has_defaults => plan.failing_restore(),
             4 => return plan.wrong_founder(),
             _ => {}
         }

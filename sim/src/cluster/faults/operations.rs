@@ -120,6 +120,17 @@ impl<'a> Plan<'a> {
         });
     }
 
+    /// Draws the start of an operation. A short plan begins it within a second.
+    fn moment(&mut self, earliest: u64, latest: u64) -> u64 {
+        let latest = latest.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest + 1000);
+        self.stream.between(earliest, latest)
+    }
+
+    /// Lets the faults last beyond this time.
+    fn need_time(&mut self, until: u64) {
+        self.shape.end_faults_at(self.shape.faults_until.max(until + 1));
+    }
+
     /// Removes the other faults in this period.
     pub(super) fn need_calm(&mut self, from: u64, until: u64) {
         self.faults.retain(|window| window.ends < from || window.begins > until);
@@ -133,12 +144,13 @@ impl<'a> Plan<'a> {
         self.shape.successors = count;
         self.shape.survivor = survivor;
         self.shape.goes_on_at = goes_on_at;
+        self.need_time(goes_on_at + 4000);
     }
 
     fn recovery(&mut self) {
         self.need_founders(3);
         self.need_all_nodes();
-        let begins = self.stream.between(ALL_ARE_THERE, 22_000);
+        let begins = self.moment(ALL_ARE_THERE, 22_000);
         let ends = begins + self.stream.between(500, 3000);
         self.need_calm(begins - 500, ends + 2000);
         let node = self.stream.between(1, self.shape.nodes + 1);
@@ -149,8 +161,8 @@ impl<'a> Plan<'a> {
     fn restore(&mut self) {
         self.need_founders(3);
         self.need_all_nodes();
-        let begins = self.stream.between(ALL_ARE_THERE, 20_000);
-        let ends = begins + self.stream.between(2000, 10_000);
+        let begins = self.moment(ALL_ARE_THERE, 20_000);
+        let ends = begins + self.stream.between(2000, self.shape.faults_until / 4);
         let node = self.stream.between(1, self.shape.nodes + 1);
         let starts = self.stream.below(6);
         self.need_calm(begins - 500 * (starts + 1), begins + 1000);
@@ -166,12 +178,13 @@ impl<'a> Plan<'a> {
     fn founder(&mut self, fault: Fault, world: WorldKind) {
         self.need_one_founder();
         self.need_all_nodes();
-        let begins = self.stream.between(ALL_ARE_THERE + 2000, 25_000);
+        let begins = self.moment(ALL_ARE_THERE + 2000, 25_000);
         if world == WorldKind::Pure && !begins.is_multiple_of(3) {
             return self.founder_with_record(fault);
         }
         let ends = begins + FOUNDING;
         self.need_calm(begins - 1000, ends + FOUNDING);
+        self.need_time(ends + FOUNDING);
         // A node that restarts with another version is absent for a moment, too.
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
@@ -184,7 +197,8 @@ impl<'a> Plan<'a> {
     /// Takes the disk of a founder with a founding record at any time. Often no member can reach it then.
     fn founder_with_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
-        let (begins, ends) = (self.stream.between(1, 25_000), self.shape.faults_until - 1);
+        let (begins, ends) =
+            (self.stream.between(1, self.shape.faults_until * 3 / 5), self.shape.faults_until - 1);
         let silent_until = begins + self.stream.between(500, 4000);
         match self.stream.below(3) {
             0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),
@@ -208,8 +222,9 @@ impl<'a> Plan<'a> {
     fn split_brain(&mut self) {
         self.need_one_founder();
         self.need_all_nodes();
-        let begins = self.stream.between(ALL_ARE_THERE, 18_000);
+        let begins = self.moment(ALL_ARE_THERE, 18_000);
         self.need_calm(begins - ALL_VOTE_WITHIN, u64::MAX);
+        self.need_time(begins + 15_000);
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
         self.shape.rest = None;
@@ -231,7 +246,7 @@ impl<'a> Plan<'a> {
         self.need_all_nodes();
         // With gossip, the members would find each other in another way.
         self.shape.gossip_period = 0;
-        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        let begins = self.moment(ALL_ARE_THERE, 25_000);
         let ends = begins + self.stream.between(300, 2000);
         self.need_calm(begins - 500, ends + 1000);
         self.add(begins, ends, Fault::Relocation);
@@ -247,17 +262,19 @@ impl<'a> Plan<'a> {
         let count = self.stream.between(2, founders - 1);
         let first = self.stream.below(founders);
         let nodes = (first..first + count).map(|node| node % founders + 1).collect();
-        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        let begins = self.moment(ALL_ARE_THERE, 25_000);
+        self.need_time(begins + 6000);
         self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
     }
 
     fn clone_machine(&mut self) {
         self.need_founders(3);
         self.need_all_nodes();
-        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        let begins = self.moment(ALL_ARE_THERE, 25_000);
         let ends = begins + self.stream.between(3000, 8000);
         let node = self.stream.between(1, self.shape.founders() + 1);
         self.need_calm(begins - 500, ends + 1000);
+        self.need_time(ends + 1000);
         self.shape.gossip_period = 200;
         self.add(begins, ends, Fault::Clone { node });
     }
@@ -265,7 +282,7 @@ impl<'a> Plan<'a> {
     /// Ensures that the nodes have partitions.
     pub(super) fn need_partitions(&mut self) {
         if self.shape.beat_interval == 0 {
-            self.shape.beat_interval = 100;
+            self.shape.beat_interval = if self.shape.has_defaults { 1000 } else { 100 };
         }
     }
 
@@ -276,7 +293,7 @@ impl<'a> Plan<'a> {
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
         let mut begins = self.stream.between(6000, 10_000);
-        while begins < 30_000 {
+        while begins + SET_RIGHT_WITHIN < self.shape.faults_until {
             let ends = begins + self.stream.between(200, SET_RIGHT_WITHIN);
             let node = self.stream.between(1, self.shape.nodes + 1);
             let seconds = i64::try_from(self.stream.between(100, WALL_CLOCK_MAX)).unwrap_or_default();
@@ -289,8 +306,8 @@ impl<'a> Plan<'a> {
     fn reassignments(&mut self) {
         self.need_founders(4);
         self.need_partitions();
-        let begins = self.stream.between(6000, 20_000);
-        let ends = begins + self.stream.between(5000, 15_000);
+        let begins = self.moment(6000, 20_000);
+        let ends = begins + self.stream.between(5000, 12_000);
         self.add(begins, ends, Fault::Reassignments);
     }
 }

@@ -19,8 +19,8 @@ const FIRST_ID: u64 = 4000;
 /// Times after the bursts at which the lasting faults begin, and by which they have taken effect, in milliseconds.
 const ONSET: u64 = 2000;
 const IN_EFFECT: u64 = 6000;
-/// Time for which the healthy quorum is judged, in milliseconds. It exceeds the 30 s of a node's longest timers.
-const JUDGED: u64 = 32_000;
+/// Times for which the healthy quorum is judged, in milliseconds. The last one exceeds the 30 s of a node's longest timers.
+const JUDGED: [u64; 5] = [6000, 6000, 6000, 6000, 32_000];
 /// Time by which a cluster without faults has formed, in milliseconds.
 const FORMED: u64 = 4000;
 /// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
@@ -32,7 +32,7 @@ pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, fa
         use FaultKind::{Ailment, Divergence, WrongFounder};
         matches!(window.fault.kind(), Ailment | Divergence | WrongFounder)
     });
-    let is_aimed = !matches!(kind, Kind::Graceful | Kind::Operation | Kind::Large) && !needs_calm;
+    let is_aimed = !matches!(kind, Kind::Graceful | Kind::Operation) && !shape.is_large() && !needs_calm;
     if is_aimed && world == WorldKind::Pure {
         add_strikes(&mut root.stream("strikes", 0), shape, faults);
     }
@@ -41,7 +41,7 @@ pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, fa
         add_lasting(stream, world, shape, faults);
     } else if kind == Kind::Graceful {
         add_graceful(stream, shape, faults);
-    } else if kind == Kind::Short && stream.chance(1, 8) {
+    } else if kind == Kind::Short && stream.chance(1, 12) {
         add_idleness(stream, shape, faults);
     }
 }
@@ -61,7 +61,7 @@ fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults:
     let mut healthy: Vec<u64> = (1..=plan.shape.nodes).filter(|node| !damaged.contains(node)).collect();
     let begins = plan.shape.faults_until + ONSET;
     plan.shape.extend_faults(IN_EFFECT);
-    plan.shape.extend_quorum(plan.shape.service_bound() + JUDGED);
+    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.stream, &JUDGED));
     plan.shape.pace = *pick(plan.stream, &[1, 4, 4, 4, 4, 4]);
     let is_odd = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
     if plan.shape.on_disk.is_some() && is_odd && damaged.is_empty() && plan.stream.chance(3, 4) {
@@ -124,9 +124,11 @@ impl Plan<'_> {
     fn put_on_trial(&mut self, trial: Trial) {
         let shape = &mut *self.shape;
         shape.trial = Some(trial);
-        shape.election_min += 200;
-        shape.election_max += 300;
-        shape.heartbeat += 35;
+        if !shape.has_defaults {
+            shape.election_min += 200;
+            shape.election_max += 300;
+            shape.heartbeat += 35;
+        }
         shape.slow_write = shape.slow_write.min(if shape.slow_write_in < 20 { 100 } else { 400 });
         shape.knobs.remove(&Knob::Sessions);
     }
@@ -180,6 +182,9 @@ impl Plan<'_> {
     fn lasting_ailment(&mut self, node: u64, begins: u64) {
         let lasting = Ailment::ALL.into_iter().filter(|what| *what != Ailment::SlowDisks);
         let what = *pick(self.stream, &lasting.collect::<Vec<_>>());
+        // Nodes take long to be sure of a diagnosis.
+        let judged_from = self.shape.faults_until + self.shape.service_bound();
+        self.shape.extend_quorum(judged_from + JUDGED[4] - self.shape.quorum_until);
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
         if what == Ailment::ClosedGossipPort {

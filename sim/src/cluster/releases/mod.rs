@@ -139,7 +139,10 @@ impl ReleasedNode {
     fn launch(release: &Release) -> ReleasedNode {
         let spawned = Command::new(&release.program).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned.unwrap_or_else(|error| {
-            panic!("cannot start {}: {error}; build it with `rivven-sim releases`", release.program.display())
+            panic!(
+                "cannot start {}: {error}; build it with `rivven-sim dev releases`",
+                release.program.display()
+            )
         });
         let stdin = child.stdin.take().map(BufWriter::new).expect("it was requested");
         let stdout = child.stdout.take().map(BufReader::new).expect("it was requested");

@@ -9,7 +9,9 @@ use rivven_cluster::partition::replicas;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 
+use super::WorldKind;
 use super::conditions::{RecordLimits, Rest, Traffic, Trial};
+use super::kind::Kind;
 use super::shape::Shape;
 use crate::kit::runtime::choice::pick;
 
@@ -80,6 +82,36 @@ impl Shape {
         self.has_hasty_producer = self.beat_interval > 0 && stream.chance(1, 2);
     }
 
+    /// Draws the faults of DNS, and the renewal of certificates.
+    pub(super) fn draw_names_and_certificates(&mut self, stream: &mut Stream) {
+        if stream.chance(1, 4) {
+            self.slow_down_names();
+        }
+        self.stale_names = stream.chance(1, 4);
+        self.renews_certificates = stream.chance(1, 4);
+        self.certificate_seconds = *pick(stream, &[0, 0, 0, 6, 8, 16]);
+    }
+
+    /// Draws the optional features of the nodes, and the programs that use them.
+    pub(super) fn draw_features(&mut self, stream: &mut Stream, kind: Kind, world: WorldKind) {
+        let is_pure = world == WorldKind::Pure;
+        self.uses_node_machine = is_pure && stream.chance(3, 4);
+        self.lease_reads = stream.chance(2, 5) && !self.has_defaults;
+        self.without_gossip_seeds = stream.chance(1, 4);
+        self.gossips_at_wildcard = is_pure && stream.chance(1, 8);
+        self.backs_up = is_pure && stream.chance(1, 6);
+        self.has_priorities = stream.chance(1, 5);
+        self.is_monitored = true;
+        let has_newcomer = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
+        self.adds_by_hand = has_newcomer && stream.chance(1, 6);
+        if !self.is_large() {
+            self.blunders = stream.chance(1, 8);
+            self.explorers = *pick(stream, &[0, 1, 1, 2]);
+            self.restricts = stream.chance(1, 5);
+            self.suspends_access = self.restricts && stream.chance(2, 3);
+        }
+    }
+
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
     pub(super) fn knob_below_minimum(&self) -> Option<(Knob, u64)> {
         let is_low = |(knob, least, _): &(Knob, u64, u64)| {
@@ -88,9 +120,9 @@ impl Shape {
         KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, least, _)| (knob, least))
     }
 
-    /// Lowers a random subset of the limits, in two of three runs.
+    /// Lowers a random subset of the limits, in three of four runs.
     pub fn lower_limits(&mut self, stream: &mut Stream) {
-        let share = *pick(stream, &[0, 3, 7]);
+        let share = *pick(stream, &[0, 3, 6, 8]);
         if self.is_large() {
             return;
         }

@@ -1,24 +1,23 @@
 //! Kinds of runs, and how a sweep divides its CPU time among them.
 //!
-//! Many short runs are the fastest way to find a bug that needs only a few events. Other bugs need sustained load, a
-//! cluster operation, redb, or an unusually large cluster. Those runs cost more, so they get fewer seeds. The seed
-//! determines the kind.
+//! Most bugs need three nodes and a few events (Yuan et al., OSDI 2014), and many small runs find them soonest. Other bugs
+//! need lasting faults, a cluster operation, redb, or an unusually large cluster. The seed determines the kind.
 //!
 //! | Kind | Description | Per 1,000 pure seeds | Per 1,000 turmoil seeds |
 //! |---|---|---|---|
-//! | short | about 8 s of faults; one in eight then idles for 17 s, and restarts all nodes | 301 | 300 |
-//! | lasting | a short run after which a minority stays slow, full, hung, replaying, cut off or down, often as the leader | 275 | 110 |
-//! | graceful | a rolling restart, an upgrade or a change of size, and some leadership transfers, without any fault | 110 | 110 |
-//! | long | about 41 s of faults, and recovery phases of full length | 20 | 60 |
-//! | operation | a long run with a cluster operation | 85 | 120 |
-//! | maintenance | a short run with one kind of maintenance | 130 | 170 |
-//! | everything | a short run with all workloads, constant reassignments and three kinds of maintenance | 25 | 50 |
-//! | redb | a short run on redb | 50 | 80 |
-//! | large | 20 to 30 nodes, 1,500 to 3,000 partitions, or 100,000 to 300,000 log entries | 4 | 0 |
+//! | short | about 8 s of faults; one in twelve then idles for 17 s, and restarts all nodes | 419 | 330 |
+//! | lasting | a short run after which a minority stays slow, full, hung, replaying, cut off or down, often as the leader | 200 | 100 |
+//! | graceful | a rolling restart, an upgrade or a change of size, and some leadership transfers, without any fault | 90 | 140 |
+//! | long | about 41 s of faults, and recovery phases of full length | 10 | 20 |
+//! | operation | about 20 s of faults, with a cluster operation | 90 | 110 |
+//! | maintenance | a short run with one kind of maintenance | 140 | 200 |
+//! | everything | a short run with all workloads, constant reassignments and three kinds of maintenance | 10 | 30 |
+//! | redb | a short run on redb | 40 | 70 |
+//! | large | 20 to 30 nodes, 1,500 to 3,000 partitions, or 100,000 to 300,000 log entries | 1 | 0 |
 //!
-//! A pure sweep of 800 seeds or more fails unless each pair of features has met in some run.
-//!
-//! In the pure world, seeds below 4 are always long.
+//! Independently of its kind, a run has a [`Scale`]. In the pure world, seeds below 4 are always long.
+
+use rivven_cluster::rng::Stream;
 
 use super::WorldKind;
 
@@ -45,30 +44,51 @@ pub enum Kind {
     Everything,
 }
 
-/// Number of runs of each kind in a thousand. They follow from the costs of a run, in processor time relative to a short
-/// one: 2 for maintenance, 3 for redb, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
-/// The trials instead get the shares that their rules must judge.
+/// How much a run does at once.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Scale {
+    /// Mostly three or four nodes, one workload beside a few clients, and a light load after the faults.
+    Small,
+    /// A small run with what users run: the default timings and limits, a state machine with only the required methods,
+    /// and often a node at a distant site under a steady load. Only short runs and trials have it.
+    Ordinary,
+    /// Up to eight nodes, and any mix of workloads at full load. It costs five times as much, and gets 4 % of the seeds.
+    Full,
+}
+
+impl Scale {
+    pub(super) fn draw(kind: Kind, stream: &mut Stream) -> Scale {
+        match (kind, stream.below(100)) {
+            (Kind::Large, _) | (_, 0..4) => Scale::Full,
+            (Kind::Short, 4..12) | (Kind::Lasting, 4..14) | (Kind::Graceful, 4..34) => Scale::Ordinary,
+            (_, _) => Scale::Small,
+        }
+    }
+}
+
+/// Number of runs of each kind in a thousand.
 const PURE: [(Kind, u64); 9] = [
-    (Kind::Short, 301),
-    (Kind::Lasting, 275),
-    (Kind::Graceful, 110),
-    (Kind::Long, 20),
-    (Kind::Operation, 85),
-    (Kind::Redb, 50),
-    (Kind::Large, 4),
-    (Kind::Maintenance, 130),
-    (Kind::Everything, 25),
+    (Kind::Short, 419),
+    (Kind::Lasting, 200),
+    (Kind::Graceful, 90),
+    (Kind::Long, 10),
+    (Kind::Operation, 90),
+    (Kind::Redb, 40),
+    (Kind::Large, 1),
+    (Kind::Maintenance, 140),
+    (Kind::Everything, 10),
 ];
 /// The same for the turmoil world, which has no large clusters.
 const TURMOIL: [(Kind, u64); 8] = [
-    (Kind::Short, 300),
-    (Kind::Lasting, 110),
-    (Kind::Graceful, 110),
-    (Kind::Long, 60),
-    (Kind::Operation, 120),
-    (Kind::Redb, 80),
-    (Kind::Maintenance, 170),
-    (Kind::Everything, 50),
+    (Kind::Short, 330),
+    (Kind::Lasting, 100),
+    (Kind::Graceful, 140),
+    (Kind::Long, 20),
+    (Kind::Operation, 110),
+    (Kind::Redb, 70),
+    (Kind::Maintenance, 200),
+    (Kind::Everything, 30),
 ];
 
 /// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.

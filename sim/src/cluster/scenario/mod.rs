@@ -6,6 +6,7 @@
 pub mod conditions;
 mod draw;
 pub mod kind;
+mod scales;
 pub mod shape;
 mod times;
 
@@ -16,12 +17,11 @@ use rivven_cluster::rng::Seed;
 use serde::{Deserialize, Serialize};
 
 use self::conditions::Trial;
-use self::kind::Kind;
+use self::kind::{Kind, Scale};
 use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
 use crate::cluster::faults;
 pub use crate::kit::faults::WorldKind;
 use crate::kit::faults::{Fault, FaultKind, Window};
-use crate::kit::runtime::choice::pick;
 
 /// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
@@ -69,30 +69,66 @@ impl Scenario {
 
     /// Generates the scenario for a seed, excluding the given kinds of faults.
     pub fn draw_without(seed: u64, world: WorldKind, without: &BTreeSet<FaultKind>) -> Scenario {
-        let root = Seed::new(seed).child("scenario", 0);
+        Scenario::draw_sized(seed, world, None, without)
+    }
+
+    /// The same with a given number of nodes. A seed whose kind needs another number becomes a short run.
+    ///
+    /// # Panics
+    ///
+    /// Panics if that number is 0, or above [`Scenario::nodes_max`].
+    pub fn draw_sized(
+        seed: u64,
+        world: WorldKind,
+        nodes: Option<u64>,
+        without: &BTreeSet<FaultKind>,
+    ) -> Scenario {
+        assert!(
+            nodes.is_none_or(|nodes| (1..=Scenario::nodes_max(world)).contains(&nodes)),
+            "{nodes:?} nodes"
+        );
         let (kind, variant) = Kind::of(seed, world);
-        let mut shape = Shape::draw(&mut root.stream("shape", 0));
-        shape.suit(kind, variant);
-        // The pure world has connections, but no names that must be looked up.
-        if world == WorldKind::Turmoil && root.stream("name servers", 0).chance(1, 4) {
-            shape.slow_down_names();
+        let mut scenario = Scenario::of_kind(seed, world, (kind, variant), nodes, without);
+        if nodes.is_some_and(|nodes| nodes != scenario.shape.nodes) {
+            scenario = Scenario::of_kind(seed, world, (Kind::Short, variant), nodes, without);
         }
+        scenario.faults.retain(|window| !without.contains(&window.fault.kind()));
+        scenario
+    }
+
+    /// Returns the largest number of nodes that a world can run.
+    pub fn nodes_max(world: WorldKind) -> u64 {
+        if world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 }
+    }
+
+    fn of_kind(
+        seed: u64,
+        world: WorldKind,
+        (kind, variant): (Kind, u64),
+        nodes: Option<u64>,
+        without: &BTreeSet<FaultKind>,
+    ) -> Scenario {
+        let root = Seed::new(seed).child("scenario", 0);
+        let scale = Scale::draw(kind, &mut root.stream("scale", 0));
+        let mut shape = Shape::draw(&mut root.stream("shape", 0), scale, nodes);
+        shape.suit(kind, variant, scale);
+        // The pure world has connections, but no names that must be looked up.
         if world == WorldKind::Turmoil {
-            shape.stale_names = root.stream("stale names", 0).chance(1, 4);
-            shape.renews_certificates = root.stream("new certificates", 0).chance(1, 4);
-            shape.certificate_seconds =
-                *pick(&mut root.stream("short certificates", 0), &[0, 0, 0, 6, 8, 16]);
+            shape.draw_names_and_certificates(&mut root.stream("hosts", 0));
         }
         if kind == Kind::Large {
             shape.enlarge(variant, &mut root.stream("size", 0));
-        }
-        shape.coordinate(&mut root.stream("coordination", 0));
-        if kind == Kind::Everything {
+        } else if shape.is_large() {
+            shape.form_large(shape.nodes);
+        } else if kind == Kind::Everything {
             shape.enable_everything(&mut root.stream("everything", 0));
         }
-        shape.uses_node_machine = world == WorldKind::Pure && root.stream("interface", 0).chance(3, 4);
         shape.draw_conditions(&mut root.stream("conditions", 0));
-        shape.lower_limits(&mut root.stream("limits", 0));
+        if scale == Scale::Ordinary {
+            shape.use_defaults(&mut root.stream("defaults", 0));
+        } else {
+            shape.lower_limits(&mut root.stream("limits", 0));
+        }
         let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, without);
         let stream = &mut root.stream("operation", 0);
         match kind {
@@ -101,34 +137,20 @@ impl Scenario {
             Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
-        shape.read_by_lease(&mut root.stream("leases for reads", 0));
-        shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
-        shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
-        if kind != Kind::Large {
-            shape.explorers = *pick(&mut root.stream("explorers", 0), &[0, 1, 1, 2]);
-        }
-        shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
-        shape.suspends_access = shape.restricts && root.stream("suspensions", 0).chance(2, 3);
-        shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
-        let has_newcomer = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && shape.newcomers > 0;
-        shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);
-        shape.backs_up = world == WorldKind::Pure && root.stream("backups", 0).chance(1, 6);
+        shape.draw_features(&mut root.stream("features", 0), kind, world);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
         faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
         faults::add_scarcity(kind, &mut root.stream("scarcity", 0), world, &mut shape, &mut faults);
-        shape.is_monitored = true;
-        shape.has_priorities = root.stream("priorities", 0).chance(1, 5);
         faults::add_trial(kind, root, world, &mut shape, &mut faults);
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
             // The client of a sick node need not be served.
             Some(Trial::Lasting) => false,
-            None => kind != Kind::Large && root.stream("embedder", 0).chance(1, 8),
+            None => !shape.is_large() && root.stream("embedder", 0).chance(1, 8),
         };
         if shape.lease_reads {
             steady_clocks(&mut faults);
         }
-        faults.retain(|window| !without.contains(&window.fault.kind()));
         Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults }
     }
 
@@ -148,21 +170,9 @@ impl Scenario {
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 
-    /// Creates a scenario of a given shape without faults.
-    pub fn calm(seed: u64, world: WorldKind, shape: Shape) -> Scenario {
-        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: Vec::new() }
-    }
-
     /// Returns the seed from which the run derives all its random streams.
     pub fn root(&self) -> Seed {
         Seed::new(self.seed).child("run", 0)
-    }
-
-    /// Returns `true` if no node's monotonic clock jumps or drifts.
-    pub fn has_even_clocks(&self) -> bool {
-        let is_uneven =
-            |window: &Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });
-        !self.faults.iter().any(is_uneven)
     }
 
     /// Parses a scenario file.
@@ -201,7 +211,7 @@ impl Scenario {
 
     fn check_shape(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
-        let most = if self.world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 };
+        let most = Scenario::nodes_max(self.world);
         if !(1..=most).contains(&shape.nodes) {
             return senseless(format!("{} nodes; there can be 1 to {most}", shape.nodes));
         }
@@ -239,6 +249,7 @@ impl Scenario {
             shape.patience,
             shape.think.1,
             shape.slow_write,
+            shape.distance,
             shape.ends,
         ];
         if times.into_iter().any(|time| time > TIME_MAX) {
@@ -346,7 +357,26 @@ mod tests {
     fn some_seeds_use_the_coordination_workload() {
         let texts = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure).to_line());
         let count = texts.filter(|text| text.contains("coordinators")).count();
-        assert!((25..60).contains(&count), "{count} of 100");
+        assert!((15..45).contains(&count), "{count} of 100");
+    }
+
+    #[test]
+    fn requested_size_is_exact_and_valid() {
+        for (seed, nodes) in (0..400).zip([1, 2, 3, 4, 7, 9, 12].into_iter().cycle()) {
+            let scenario = Scenario::draw_sized(seed, WorldKind::Pure, Some(nodes), &BTreeSet::new());
+            assert_eq!(scenario.shape.nodes, nodes, "seed {seed}");
+            assert!(scenario.check().is_ok(), "seed {seed}: {:?}", scenario.check());
+        }
+    }
+
+    #[test]
+    fn some_seeds_run_the_defaults_of_production_with_a_distant_node() {
+        let shapes = (0..200).map(|seed| Scenario::draw(seed, WorldKind::Pure).shape);
+        let shape =
+            shapes.into_iter().find(|it| it.distance > 0 && it.beat_interval > 0).expect("one of so many");
+        assert_eq!((shape.timing(), shape.limits(), shape.flow()), Default::default());
+        assert_eq!(shape.partitioning(1, 1).map(|it| (it.settings, it.replicas)), Some(Default::default()));
+        assert!(shape.has_default_methods && shape.knobs.is_empty());
     }
 
     #[test]

@@ -17,13 +17,14 @@ use rivven_cluster::partition::planner::steps;
 use rivven_cluster::partition::replicas;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Flow, Timing};
-use rivven_cluster::rng::Stream;
+use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
 use super::conditions::{OnDisk, Program, RecordLimits, Rest, Trial};
-use super::kind::{Kind, VARIANTS};
+use super::kind::{Kind, Scale, VARIANTS};
 pub use crate::kit::faults::NODES_MAX_LARGE;
+use crate::kit::faults::{Host, NetworkFaults};
 use crate::kit::runtime::choice::pick;
 
 /// The kind of store. The in-memory model exists only in the pure world.
@@ -169,7 +170,20 @@ pub struct Shape {
     /// What the run demands of every call, if it demands more than that the application's clients are served after the faults.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<Trial>,
-    /// Factor by which clients lengthen their pauses while lasting faults are judged; 0 is the same as 1.
+    /// Whether the settings that have no field here are the defaults of production, instead of shorter times.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_defaults: bool,
+    /// Whether the state machine leaves its optional methods to their defaults.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_default_methods: bool,
+    /// Number of racks; 0 if the nodes have none.
+    #[serde(default = "limits::racks")]
+    pub racks: u64,
+    /// Additional delay of each message to or from node 3, which is at a distant site; 0 if there is none. One producer
+    /// then writes steadily to one partition.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub distance: u64,
+    /// Factor by which clients lengthen their pauses after the faults, except in a graceful trial; 0 is the same as 1.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pace: u64,
     /// Whether an operator polls the health of the cluster.
@@ -263,6 +277,9 @@ pub const SLOW_LOOKUP: u64 = 2500;
 /// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
 pub const NEVER: u64 = 3_600_000;
 
+/// The node that may be at a distant site.
+const DISTANT_NODE: u64 = 3;
+
 /// Port for gossip, in both worlds.
 pub const GOSSIP_PORT: u16 = 7946;
 
@@ -287,19 +304,31 @@ pub const LEASE_DRIFT_MAX: i64 = 40_000;
 /// Maximum number of nodes in a generated shape, except in large runs.
 pub const NODES_MAX: u64 = 8;
 
+/// The founders and the newcomers of a small run.
+#[rustfmt::skip]
+const SMALL_SIZES: [(u64, u64); 20] = [
+    (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0),
+    (3, 1), (3, 1), (3, 1), (2, 1), (1, 2), (4, 0), (5, 0), (5, 0), (2, 0), (1, 0),
+];
+
 impl Shape {
     /// Generates a random shape.
-    pub fn draw(stream: &mut Stream) -> Shape {
+    pub fn draw(stream: &mut Stream, scale: Scale, nodes: Option<u64>) -> Shape {
         let election_min = stream.between(100, 300);
-        let founders = *pick(stream, &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7, 7]);
-        let newcomers = *pick(stream, &[0, 0, 0, 1, 1, 2]);
-        let nodes = (founders + newcomers).min(NODES_MAX);
+        let sizes: &[(u64, u64)] = match scale {
+            Scale::Small => &SMALL_SIZES,
+            Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
+            Scale::Full => &[(3, 2), (4, 1), (5, 0), (5, 0), (5, 1), (5, 2), (6, 0), (7, 0), (7, 1)],
+        };
+        let (founders, newcomers) = *pick(stream, sizes);
+        let nodes = nodes.unwrap_or(founders + newcomers);
         let think_min = *pick(stream, &[0, 2, 10, 50]);
         let write_min = *pick(stream, &[50, 500, 1000]);
         let faults_until = stream.between(38_000, 44_000);
         let mut shape = Shape {
             nodes,
-            newcomers: nodes - founders,
+            newcomers: newcomers.min(nodes - 1),
+            racks: *pick(stream, &[0, 2, 3, 3]),
             replace_after: *pick(stream, &[0, 0, 4000]),
             clients: stream.between(2, 6),
             election_min,
@@ -329,6 +358,9 @@ impl Shape {
             ends: 0,
             ..Shape::light(0)
         };
+        if scale != Scale::Full {
+            shape.lighten(stream);
+        }
         if (shape.append_bytes_max, shape.appends_in_flight_max) == (1, 1) {
             // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
             // load if most writes took long.
@@ -336,10 +368,11 @@ impl Shape {
             shape.slow_write_in = shape.slow_write_in.max(10);
         }
         shape.plan_phases(stream);
-        shape.gossip_period = *pick(stream, &[0, 200, 1000]);
+        shape.gossip_period = *pick(stream, &[0, 0, 200, 1000, 1000]);
         shape.beat_interval = *pick(stream, &[0, 100, 300]);
         shape.relieve_after = *pick(stream, &[0, 3000]);
         shape.upgrade_at = *pick(stream, &[0, 0, UPGRADE_AT]);
+        shape.choose_workloads(stream, scale);
         if shape.beat_interval > 0 && shape.upgrade_at > 0 {
             shape.downgrade_at = *pick(stream, &[0, 25_000]);
         }
@@ -386,14 +419,17 @@ impl Shape {
     }
 
     /// Adapts the shape to a run of this kind and variant (see [`Kind::of`]).
-    pub fn suit(&mut self, kind: Kind, variant: u64) {
+    pub fn suit(&mut self, kind: Kind, variant: u64, scale: Scale) {
         if kind == Kind::Redb {
             self.store = Store::Redb;
         } else if self.store == Store::Redb {
             self.store = Store::Segments;
         }
         self.ends_early = kind != Kind::Long;
-        if kind.is_short() {
+        if kind == Kind::Operation && scale != Scale::Full {
+            self.end_faults_at(self.faults_until / 2);
+            self.downgrade_at /= 2;
+        } else if kind.is_short() {
             self.end_faults_at(self.faults_until / 5);
             // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
             self.upgrade_at /= 2;
@@ -407,44 +443,47 @@ impl Shape {
     pub fn slow_down_names(&mut self) {
         let before = self.service_bound();
         self.slow_names = true;
-        let longer = self.service_bound() - before;
-        self.work_until += longer;
-        self.ends += longer;
+        self.extend_work(self.service_bound() - before);
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
     /// entries. `variant` decides which, as [`Kind::of`] returns it.
     pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
-        let is_formed_by = |shape: &mut Shape, founders: u64| {
-            shape.nodes = founders;
-            shape.newcomers = 0;
-            shape.upgrade_at = 0;
-            shape.downgrade_at = 0;
-            shape.replace_after = 0;
-            shape.store = Store::Batches;
-            shape.proposals_max = 1000;
-            shape.append_bytes_max = 512 * 1024;
-            shape.appends_in_flight_max = 128;
-        };
         match variant * 3 / VARIANTS {
             0 => {
-                is_formed_by(self, stream.between(20, 31));
-                // The defaults of production: within a short range, dozens of voters split their votes again and again.
-                self.election_min = 500;
-                self.election_max = 1000;
+                self.form_large(stream.between(20, 31));
             }
             1 => {
-                is_formed_by(self, *pick(stream, &[3, 5]));
+                self.form_large(*pick(stream, &[3, 5]));
                 self.beat_interval = 300;
                 self.partitions = stream.between(1500, 3000);
                 // A plan moves one or two hundred partitions per second.
                 self.ends += self.partitions * 10;
             }
             _ => {
-                is_formed_by(self, *pick(stream, &[3, 5]));
+                self.form_large(*pick(stream, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
                 self.backlog = stream.between(100_000, 300_000);
             }
+        }
+    }
+
+    /// Lets this many founders form the cluster, without the limits that would starve a large run.
+    pub(super) fn form_large(&mut self, founders: u64) {
+        self.nodes = founders;
+        self.newcomers = 0;
+        self.upgrade_at = 0;
+        self.downgrade_at = 0;
+        self.replace_after = 0;
+        self.store = Store::Batches;
+        self.proposals_max = 1000;
+        self.append_bytes_max = 512 * 1024;
+        self.appends_in_flight_max = 128;
+        self.coordinators = 0;
+        self.group_members = 0;
+        if founders > NODES_MAX {
+            // Within a short range of timeouts, dozens of voters split their votes again and again.
+            self.use_default_timing();
         }
     }
 
@@ -462,37 +501,9 @@ impl Shape {
         self.group_members = 2;
     }
 
-    /// Adds the clients of the [coordination workload](crate::cluster::workload::coordination) and a
-    /// [consumer group](crate::cluster::workload::group) to some shapes.
-    pub fn coordinate(&mut self, stream: &mut Stream) {
-        let (count, members) = (*pick(stream, &[0, 4, 4, 6]), *pick(stream, &[0, 2, 3]));
-        // With less than a transaction per round trip, the additional clients would outrun a follower forever.
-        let is_narrow = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
-        // The same holds for one entry in each append, if most followers have a slow write in progress.
-        let is_narrow = is_narrow || (self.append_bytes_max == 1 && self.slow_write_in < 10);
-        // Snapshots have the history of the map. In such small parts, a new member would never receive one in time.
-        let is_narrow = is_narrow || self.snapshot_part_bytes < 1000;
-        if !is_narrow && !self.is_large() {
-            self.coordinators = count;
-            self.group_members = if self.beat_interval > 0 { members } else { 0 };
-        }
-        if self.uses_transactions() {
-            // Most of the time would go into the snapshots of a map that grows.
-            self.snapshot_entries = self.snapshot_entries.max(30);
-        }
-    }
-
     /// Returns `true` if any clients use transactions, leases or watches.
     pub fn uses_transactions(&self) -> bool {
         self.coordinators + self.group_members > 0
-    }
-
-    /// Enables read leases in about a third of all shapes.
-    pub fn read_by_lease(&mut self, stream: &mut Stream) {
-        // Such a leader raises the feature level as soon as all members are upgraded. A newcomer that still has the earlier
-        // version could then not join.
-        let locks_out = self.upgrade_at > 0 && self.newcomers > 0;
-        self.lease_reads = stream.chance(2, 5) && !locks_out;
     }
 
     /// Checks that the faults take only some seconds.
@@ -510,7 +521,7 @@ impl Shape {
         self.partitions > 0
     }
 
-    /// Returns the shape for benchmarks: five nodes, heartbeats every 50 ms, and two writes per second.
+    /// Returns a calm shape: five nodes, heartbeats every 50 ms, and two writes per second.
     pub fn light(seconds: u64) -> Shape {
         let until = seconds * 1000;
         Shape {
@@ -536,17 +547,13 @@ impl Shape {
             slow_write_in: u64::MAX,
             slow_write: 10,
             store: Store::Batches,
+            racks: limits::racks(),
             faults_until: until,
             quorum_until: until,
             work_until: until,
             ends: until + 20_000,
             ..Shape::default()
         }
-    }
-
-    /// Returns the shape for benchmarks under a load: as [`Shape::light`], with about 30 commands per second.
-    pub fn loaded(seconds: u64) -> Shape {
-        Shape { clients: 5, think: (120, 200), ..Shape::light(seconds) }
     }
 
     /// Returns the Raft timing of the nodes.
@@ -562,6 +569,9 @@ impl Shape {
     pub fn limits(&self) -> Limits {
         let snapshot_bytes = Some(self.snapshot_bytes).filter(|bytes| *bytes > 0);
         let retained_bytes = Some(self.retained_bytes).filter(|bytes| *bytes > 0);
+        if self.has_defaults {
+            return Limits { snapshot_entries: self.snapshot_entries, ..Limits::default() };
+        }
         Limits {
             snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
             retained_bytes: retained_bytes.unwrap_or(Limits::default().retained_bytes),
@@ -623,12 +633,9 @@ impl Shape {
         let seed = |peer: u64| format!("node{peer}:{GOSSIP_PORT}").parse().expect("a sound name");
         let seeds = if self.without_gossip_seeds { Vec::new() } else { self.peers(node) };
         let period = Duration::from_millis(self.gossip_period);
-        let timing = swim::Timing {
-            period,
-            probe_timeout: period / 2,
-            gossip_interval: period / 5,
-            ..swim::Timing::LAN
-        };
+        let lan = swim::Timing::LAN;
+        let scaled = swim::Timing { period, probe_timeout: period / 2, gossip_interval: period / 5, ..lan };
+        let timing = if self.has_defaults { lan } else { scaled };
         Some(Gossip {
             cluster: "simulated".parse().expect("a sound name"),
             address,
@@ -684,14 +691,20 @@ impl Shape {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
             replicas.replica.lag_max = Duration::from_millis(self.timeout() / 3);
         }
-        let rack = Some(format!("rack{}", node % 3));
-        (self.beat_interval > 0).then_some(Partitioning {
-            weight: 1,
-            rack,
-            settings,
-            replicas: self.limit_records(replicas),
-            features,
-        })
+        let rack = node.checked_rem(self.racks).map(|rack| format!("rack{rack}"));
+        let mut partitioning = Partitioning { rack, features, ..Partitioning::default() };
+        if !self.has_defaults {
+            partitioning.settings = settings;
+            partitioning.replicas = replicas;
+        }
+        partitioning.replicas = self.limit_records(partitioning.replicas);
+        (self.beat_interval > 0).then_some(partitioning)
+    }
+
+    /// Returns the network between the hosts, without faults.
+    pub(crate) fn network(&self, seed: Seed) -> NetworkFaults {
+        let (low, high) = self.message_micros;
+        NetworkFaults::new(seed, self.nodes, low..high).with_distant(Host(DISTANT_NODE), self.distance * 1000)
     }
 
     /// Returns the priority of a node for the leadership.
@@ -706,8 +719,12 @@ impl Shape {
     }
 }
 
-/// Defaults for old scenario files, from before there were snapshots.
+/// Defaults for old scenario files.
 mod limits {
+    pub(super) fn racks() -> u64 {
+        3
+    }
+
     pub(super) fn snapshot_entries() -> u64 {
         100_000
     }

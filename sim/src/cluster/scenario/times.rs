@@ -3,15 +3,17 @@
 //! After a fault, the cluster first gets time to recover: `service_bound`, which is between 5 and 17 seconds, depending
 //! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. In a run with
 //! a [`Trial`](super::conditions::Trial), that holds for each call of each program, and the timeout is 10 s, like that
-//! of a `RaftNode`'s client. Lasting faults are judged for 32 s, which exceeds a node's longest timers. Except in long
-//! runs, the other quiet phases end once no call has failed for two seconds. If a faulty leader halts only later, the
-//! time to recover starts again. A run whose nodes or backups still catch up gets up to half as much time again, as
-//! long as they advance.
+//! of a `RaftNode`'s client. Lasting faults are judged for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's
+//! longest timers. Except in long
+//! runs, the other quiet phases end once no call has failed for two seconds. A disturbance that outlasts the faults
+//! starts the time to recover again.
 //!
 //! On trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
 //! producer. A healthy node then has no slow background jobs, and is not replaced by its image.
 
 use core::time::Duration;
+
+use rivven_cluster::partition::replicas;
 
 use super::conditions::Trial;
 use super::shape::{SLOW_LOOKUP, Shape};
@@ -30,6 +32,12 @@ impl Shape {
         }
     }
 
+    /// Lets the recovery begin at this time, if that is later. Lasting faults end as planned, and the other phases move.
+    pub(crate) fn recover_from(&mut self, since: u64) {
+        self.faults_until = self.faults_until.max(since);
+        self.extend_quorum(self.faults_until.saturating_sub(self.quorum_until));
+    }
+
     /// Lengthens the phase with faults.
     pub(crate) fn extend_faults(&mut self, by: u64) {
         self.end_faults_at(self.faults_until + by);
@@ -40,6 +48,12 @@ impl Shape {
         for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
             *time += by;
         }
+    }
+
+    /// Lengthens the phase in which all nodes are healed.
+    pub(super) fn extend_work(&mut self, by: u64) {
+        self.work_until += by;
+        self.ends += by;
     }
 
     /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
@@ -75,13 +89,14 @@ impl Shape {
 
     /// Returns the time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
     pub(crate) fn retries_within(&self) -> Duration {
+        if self.has_defaults {
+            return replicas::Settings::default().retries_within;
+        }
         Duration::from_millis(self.timeout() * 3 / 2 + 1750)
     }
 
     /// Returns the factor by which a client lengthens a pause that begins at this time.
     pub(crate) fn pace_at(&self, now: u64) -> u64 {
-        let lasts =
-            self.trial == Some(Trial::Lasting) && (self.faults_until..self.quorum_until).contains(&now);
-        if lasts { self.pace.max(1) } else { 1 }
+        if now >= self.faults_until && self.trial != Some(Trial::Graceful) { self.pace.max(1) } else { 1 }
     }
 }

@@ -166,6 +166,7 @@ mod tests {
             seeds: 10,
             shard: (number, 3),
             jobs: 2,
+            nodes: None,
             without: BTreeSet::new(),
             only: BTreeSet::new(),
             ignored: BTreeSet::new(),

@@ -1,13 +1,16 @@
 //! [Shrinks](crate::kit::search::shrink) the scenario of a cluster.
 
+use core::time::Duration;
+
 use rivven_cluster::primitives::to_u64;
 
-use crate::cluster::checkers::Violation;
+use crate::cluster::checkers::{Rule, Violation};
 use crate::cluster::faults::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::Report;
 use crate::kit::faults::{Fault, Window};
+use crate::kit::search::shrink::Shrinker;
 pub use crate::kit::search::shrink::{Shrink, shrink_any};
 
 /// The smallest scenario that was found.
@@ -21,12 +24,30 @@ pub type Shrunk<S = Scenario, V = Violation> = crate::kit::search::shrink::Shrun
 pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Report) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
-    let fails = |scenario: &Scenario| {
-        let report = run(scenario);
-        let violation = report.violation.filter(|found| found.rule == rule)?;
-        Some((violation, report.simulated))
+    Some(shrink_any(scenario, violation, runs_max, &|scenario| failure(run(scenario), rule)))
+}
+
+/// Like [`shrink`], on several threads. `keep` receives each smaller scenario, and returns whether to continue.
+pub fn shrink_in_parallel(
+    scenario: &Scenario,
+    runs_max: u64,
+    jobs: usize,
+    run: &(dyn Fn(&Scenario) -> Report + Sync),
+    keep: &dyn Fn(&Shrunk) -> bool,
+) -> Option<Shrunk> {
+    let violation = run(scenario).violation?;
+    let rule = violation.rule;
+    let fail = |scenarios: &[Scenario]| {
+        std::thread::scope(|scope| {
+            let runs = Vec::from_iter(scenarios.iter().map(|it| scope.spawn(move || failure(run(it), rule))));
+            runs.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
+        })
     };
-    Some(shrink_any(scenario, violation, runs_max, &fails))
+    Some(Shrinker { runs_max, jobs, fail: &fail, keep }.shrink(scenario, violation))
+}
+
+fn failure(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
+    Some((report.violation.filter(|found| found.rule == rule)?, report.simulated))
 }
 
 /// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.
@@ -67,6 +88,8 @@ impl Shrink for Scenario {
                 shape.gossips_at_wildcard = Default::default();
             })
         },
+        |scenario| changed(scenario, |shape| shape.distance = 0),
+        |scenario| changed(scenario, |shape| shape.has_default_methods = false),
         |scenario| changed(scenario, |shape| shape.explorers = 0),
         |scenario| changed(scenario, |shape| shape.is_monitored = false),
         |scenario| changed(scenario, |shape| shape.has_embedder = false),
@@ -124,15 +147,4 @@ fn without_a_node(scenario: &Scenario) -> Option<Scenario> {
     smaller.shape.successors = smaller.shape.successors.saturating_sub(1);
     smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.shape.nodes));
     Some(smaller)
-}
-
-/// Formats a failing scenario as a test for `sim/tests/simulator/seeds.rs`.
-pub fn as_test(shrunk: &Shrunk) -> String {
-    let Scenario { seed, world, .. } = shrunk.scenario;
-    let rule = shrunk.violation.rule.to_string().replace('-', "_");
-    format!(
-        "/// {}\n#[test]\nfn {world}_seed_{seed}_keeps_{rule}() {{\n    passes(r#\"{}\"#);\n}}\n",
-        shrunk.violation.what.replace('\n', " "),
-        shrunk.scenario.to_line(),
-    )
 }

@@ -14,7 +14,10 @@ use crate::cluster::observe::features::{Feature, Meetings};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind, Window};
-pub use crate::kit::search::{COVERING_SEEDS, each_seed};
+pub use crate::kit::search::each_seed;
+
+/// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
+pub const COVERING_SEEDS: u64 = 1500;
 
 /// The configuration of a sweep.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -29,6 +32,9 @@ pub struct Order {
     pub shard: (u64, u64),
     /// Number of runs in parallel.
     pub jobs: usize,
+    /// Number of nodes, unless each seed determines it.
+    #[serde(default)]
+    pub nodes: Option<u64>,
     /// Kinds of faults to exclude.
     pub without: BTreeSet<FaultKind>,
     /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
@@ -79,7 +85,7 @@ pub struct Summary {
     pub tally: Tally,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
-    /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
+    /// Whether the order has selected seeds or their size. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
     /// Invariants that were not checked.
@@ -178,11 +184,11 @@ impl Summary {
 
 /// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
 pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
-    let is_selection = !order.only.is_empty() || order.only_on_disk;
+    let is_selection = !order.only.is_empty() || order.only_on_disk || order.nodes.is_some();
     let summary = Mutex::new(Summary { is_selection, ignored: order.ignored.clone(), ..Summary::default() });
     let seeds = order.from..order.from.saturating_add(order.seeds);
     each_seed(seeds, order.shard, order.jobs, |seed| {
-        let scenario = Scenario::draw_without(seed, order.world, &order.without);
+        let scenario = Scenario::draw_sized(seed, order.world, order.nodes, &order.without);
         let is_wanted = |window: &Window| order.only.contains(&window.fault.kind());
         if !order.only.is_empty() && !scenario.faults.iter().any(is_wanted) {
             return true;

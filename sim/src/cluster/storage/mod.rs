@@ -10,8 +10,3 @@ pub mod offline;
 pub mod page_cache;
 pub(crate) mod resumed;
 pub mod suite;
-
-// The path in earlier releases.
-#[cfg(feature = "cluster")]
-#[doc(hidden)]
-pub use crate::components::stores as threads;

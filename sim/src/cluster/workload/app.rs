@@ -5,8 +5,6 @@
 //! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
 //! before the state machine sees the command.
 
-#[doc(hidden)]
-pub use super::default_app::DefaultApp as KeyValueApp;
 pub use crate::cluster::app::{
     Application, Call, Executed, Recorded, RegisterAction, RegisterCall, SessionEnd, Ticket,
 };

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::calls::CallError;
 use super::stage::{Actor, WorkloadEvent};
-use crate::cluster::checkers::Needs;
+use crate::cluster::checkers::{Exemption, Needs};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
@@ -79,6 +79,7 @@ pub(super) async fn take(actor: Actor) {
             }
             Ok(Ok(report)) => {
                 for gap in &report.gaps {
+                    actor.report(WorkloadEvent::Exempt(Exemption::UncheckedCopy));
                     let (needs, failure) =
                         (Needs::Topic(gap.topic.clone()), Some(format!("a backup has a gap: {gap}")));
                     actor.report_call(began, needs, failure);

@@ -33,7 +33,7 @@ pub(super) async fn request(actor: Actor, window: Window) {
             reassign(&actor, &client, &window).await;
             continue;
         }
-        let is_over = actor.millis_elapsed() >= actor.shape().work_until;
+        let is_over = actor.is_over();
         match ask(&client, &window.fault).await {
             Ok(true) => return actor.count(&window),
             Err(ClientError::Rejected(Rejection::OnlyCopy(_))) if is_over => return,

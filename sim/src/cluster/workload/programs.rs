@@ -82,10 +82,9 @@ impl Programs {
         if shape.adds_by_hand {
             all.push(Box::pin(operator::add_newcomer(actor())));
         }
-        // A run without other programs stays one that can be copied.
-        if !all.is_empty() && backups::is_planned(scenario) {
+        if backups::is_planned(scenario) {
             all.push(Box::pin(backups::take(actor())));
-        } else if shape.backs_up && scenario.world == WorldKind::Pure && !all.is_empty() {
+        } else if shape.backs_up && scenario.world == WorldKind::Pure {
             actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
         if shape.has_embedder && scenario.world == WorldKind::Pure && app.coordinates() {

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::app::formats::{FORMAT, ordered_value};
+use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -36,7 +37,17 @@ impl Workload {
         for (place, actor) in self.0.into_iter().enumerate() {
             let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
             let is_hasty = place == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
-            let timeout = if is_hasty { actor.millis(2, 30) } else { actor.timeout() };
+            let timeout = if actor.shape().has_defaults {
+                ProducerSettings::default().timeout
+            } else if is_hasty {
+                actor.millis(2, 30)
+            } else {
+                actor.timeout()
+            };
+            if place == 1 && actor.shape().distance > 0 {
+                tasks.spawn(produce_steadily(actor, Arc::clone(manager)));
+                continue;
+            }
             tasks.spawn(produce(actor, Arc::clone(manager), acks.unwrap_or(Acks::All), timeout));
         }
         tasks
@@ -108,6 +119,28 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
         }
         actor.pause(1, 240).await;
         actor.rest(Traffic::Records).await;
+    }
+    pending.join_all().await;
+}
+
+/// Writes to one partition so often that its commits never pause for the round trip to a distant node.
+async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
+    let producer = Arc::new(Producer::new(Arc::clone(&manager), FIRST_TOPIC, ProducerSettings::default()));
+    let (mut sent, mut pending) = (0, JoinSet::new());
+    while !actor.is_over() {
+        if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
+            sent += 1;
+            let record = Record { key: None, value: ordered_value(actor.number, sent).into() };
+            pending.spawn(send(
+                actor.clone(),
+                Arc::clone(&producer),
+                FIRST_TOPIC.to_owned(),
+                Acks::All,
+                Some(0),
+                record,
+            ));
+        }
+        tokio::time::sleep(actor.millis(20, 40)).await;
     }
     pending.join_all().await;
 }

@@ -206,6 +206,11 @@ impl WorldHandle {
         }))
     }
 
+    /// Returns the shape with which the run began.
+    pub(crate) fn planned(&self) -> &Shape {
+        &self.0.shape
+    }
+
     /// Creates the actor of a program.
     pub(crate) fn actor(&self, site: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
         let mut state = lock(&self.0.state);
@@ -299,7 +304,7 @@ pub(crate) struct Actor {
 impl Actor {
     /// Returns the shape with which the run began.
     pub(crate) fn shape(&self) -> &Shape {
-        &self.stage.0.shape
+        self.stage.planned()
     }
 
     pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut Stream) -> T) -> T {

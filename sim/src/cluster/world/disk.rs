@@ -88,16 +88,6 @@ impl NodeDisk {
         NodeDisk { log, database: DatabaseDisk::default() }
     }
 
-    /// Returns an independent copy of the log. Returns `None` for a production store, which cannot be copied while it is open.
-    pub(super) fn fork(&self) -> Option<NodeDisk> {
-        match &self.log {
-            LogDisk::Batches(disk) => {
-                Some(NodeDisk { log: LogDisk::Batches(disk.clone()), database: DatabaseDisk::default() })
-            }
-            LogDisk::Stored(_) => None,
-        }
-    }
-
     /// Opens the disk for a new process and reads the durable state. A store that is damaged or contradicts itself is
     /// set aside.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
@@ -173,7 +163,14 @@ impl NodeDisk {
                 disk.records = Logs::default();
                 Ok(())
             }
-            LogDisk::Stored(disk) => disk.set_aside(),
+            LogDisk::Stored(disk) => {
+                // This is damage, which does not go through the faulty device. The next start meets its faults.
+                let faults = disk.disk_faults();
+                disk.set_disk_faults(DiskFaults::default());
+                let result = disk.set_aside();
+                disk.set_disk_faults(faults);
+                result
+            }
         }
     }
 

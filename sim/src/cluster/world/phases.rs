@@ -1,7 +1,8 @@
 //! The quiet phases of a run, and the conditions under which each one ends.
 //!
 //! Most of the processor time of a run would go into a healthy cluster whose clients work at full speed. So a phase that is not on
-//! trial ends once the operator is done and the cluster has served its clients for a while.
+//! trial ends once the operator is done and the cluster has served its clients for a while. A phase gets longer only if
+//! the deadline of the recovery moves (see `checkers::recovery`).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use rivven_cluster::raft::BIRTH;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::app::history::History;
-use crate::cluster::checkers::{Checkers, Liveness, Rule};
+use crate::cluster::checkers::{Checkers, Exemption, Liveness, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::stage::{Phase, WorldHandle};
@@ -19,10 +20,6 @@ use crate::cluster::workload::stage::{Phase, WorldHandle};
 pub(super) const INTERVAL: u64 = 100;
 /// Time for which no call may fail before a quiet phase ends, in milliseconds.
 const SERVED: u64 = 2000;
-/// Time without progress after which a run that is overdue fails, in milliseconds.
-const STANDSTILL: u64 = 8000;
-/// Time within which the monitor completes another poll of the health, in milliseconds.
-const NEXT_POLL: u64 = 3000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
@@ -35,6 +32,8 @@ pub(super) struct Phases {
     obstacle: (u64, u64),
     /// Time until which the world delays the result of a job, which a request may be waiting for.
     delays_until: u64,
+    /// Bytes that were fetched of a large state that the quorum awaits.
+    awaited_bytes: u64,
 }
 
 impl Phases {
@@ -51,6 +50,19 @@ impl Phases {
         if now < shape.ends {
             self.delays_until = self.delays_until.max(until);
         }
+    }
+
+    /// Records how many bytes were fetched of a large state that the quorum awaits on a slow link.
+    ///
+    /// Progress restarts the recovery, unless its deadline has passed or the transfer has taken too long.
+    pub(super) fn await_state(&mut self, planned: &Shape, bytes: u64, now: u64, checkers: &mut Checkers) {
+        // The rows cross the link up to three times: until the refusal, for the estimate, and into the database.
+        let bits_max = 3 * 8 * planned.on_disk.map_or(0, |limits| limits.capacity);
+        let latest = planned.faults_until + planned.service_bound() + bits_max / planned.link_kbits;
+        if bytes > self.awaited_bytes && now < checkers.recovery.deadline().min(latest) {
+            checkers.disturbed(Exemption::QuorumFetches, now);
+        }
+        self.awaited_bytes = bytes;
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
@@ -74,6 +86,7 @@ impl Phases {
             shape.faults_until = now;
             shape.quorum_until = now;
         }
+        shape.recover_from(checkers.recovery.since);
         let has_minority = now < shape.quorum_until;
         let since = if has_minority { shape.faults_until } else { shape.quorum_until };
         if has_minority && checkers.commit_index() <= BIRTH.index {
@@ -137,15 +150,12 @@ impl Phases {
         if obstacle != self.obstacle.0 {
             self.obstacle = (obstacle, now);
         }
-        let ends = shape.ends + checkers.awaited_for(shape);
-        // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It gets more time as long as it advances.
-        let latest = ends + STANDSTILL.max(shape.ends / 2);
-        let is_delayed = rule == Rule::Conservation && now < self.delays_until + INTERVAL;
-        // `health` reads the metadata, which a job may have to encode, and names no leader if that read times out.
-        let awaits_poll =
-            rule == Rule::Health && checkers.health_lacks_leader() && now < self.delays_until + NEXT_POLL;
-        let is_delayed = is_delayed || awaits_poll;
-        let is_late = now >= ends.max(self.obstacle.1 + STANDSTILL).min(latest) && !is_delayed;
+        if now >= shape.ends {
+            // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
+            let advanced = self.obstacle.1.min(shape.ends + shape.ends / 2 - shape.service_bound());
+            checkers.disturbed(Exemption::SlowProgress, advanced.max(self.delays_until));
+        }
+        let is_late = now >= shape.ends.max(checkers.recovery.deadline());
         if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }

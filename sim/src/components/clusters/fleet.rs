@@ -1,25 +1,25 @@
-//! Drives the processes of all hosts, and connects them. A link loses no message while it is up.
+//! The processes of all hosts, and their links. A link loses no message while it is up.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
-use std::{fmt, mem};
 
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
-use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
     Caller, Event, LinkState, Message, NodeInput, NodeMachine, NodeOutput, Output, Peer, Reply, Request,
-    Storage as _, WriteBatch,
+    Storage as _, StoreTask, WriteBatch,
 };
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
-use rivven_cluster::time::{Instant, WallSeconds};
+use rivven_cluster::time::WallSeconds;
 
 use super::history::History;
-use super::host::{HOSTS, Host, Link, Process, address};
+use super::host::{HOSTS, Host, Link, address};
 use super::journal::Journal;
+use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
 
 /// Time that a message, a connection or a write takes.
@@ -27,9 +27,10 @@ const TICK: Duration = Duration::from_millis(40);
 
 pub(super) struct Fleet {
     pub(super) draws: Stream,
-    pub(super) now: Instant,
     pub(super) hosts: SortedMap<u64, Host>,
-    pub(super) processes: SortedMap<u64, Process>,
+    pub(super) processes: Processes<u64, Journal>,
+    /// The links of each process.
+    pub(super) links: SortedMap<u64, SortedMap<PeerName, Link>>,
     pub(super) dns: SortedMap<PeerName, u64>,
     /// The hosts on one side of a network partition.
     pub(super) isolated: BTreeSet<u64>,
@@ -37,9 +38,6 @@ pub(super) struct Fleet {
     pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
     pub(super) has_strangers: bool,
-    /// Messages in flight, each with the host that receives it.
-    wire: Vec<(u64, NodeInput)>,
-    last_request: RequestId,
     last_command: u8,
     favorite: u64,
     narrates: bool,
@@ -50,16 +48,14 @@ impl Fleet {
         Fleet {
             favorite: draws.between(1, 3),
             draws,
-            now: Instant::ORIGIN,
             hosts: SortedMap::new(),
-            processes: SortedMap::new(),
+            processes: Processes::new(),
+            links: SortedMap::new(),
             dns: correct_records(),
             isolated: BTreeSet::new(),
             history: History::default(),
             replies: SortedMap::new(),
             has_strangers: false,
-            wire: Vec::new(),
-            last_request: RequestId::default(),
             last_command: 0,
             narrates,
         }
@@ -67,7 +63,7 @@ impl Fleet {
 
     pub(super) fn narrate(&self, host: u64, text: fmt::Arguments<'_>) {
         if self.narrates {
-            println!("{} host {host}: {text}", self.now);
+            println!("{} host {host}: {text}", self.processes.now);
         }
     }
 
@@ -89,15 +85,15 @@ impl Fleet {
     }
 
     pub(super) fn node(&self, host: u64) -> &NodeMachine<Journal> {
-        &self.processes[&host].node
+        self.processes.node(host)
     }
 
     pub(super) fn running(&self) -> Vec<u64> {
-        self.processes.keys().copied().collect()
+        self.links.keys().copied().collect()
     }
 
     pub(super) fn leaders(&self) -> Vec<u64> {
-        self.running().into_iter().filter(|host| self.node(*host).has_committed_in_its_term()).collect()
+        self.processes.leaders()
     }
 
     pub(super) fn correct_dns(&mut self) {
@@ -105,7 +101,7 @@ impl Fleet {
     }
 
     pub(super) fn wall(&self) -> WallSeconds {
-        WallSeconds(1_800_000_000).plus(self.now.saturating_since(Instant::ORIGIN))
+        self.processes.wall()
     }
 
     /// Replaces what is installed on a host, and starts it.
@@ -122,12 +118,11 @@ impl Fleet {
             ),
         );
         self.hosts.insert(host, installed);
-        match NodeMachine::start(config, Seed::new(self.draws.draw()), durable, binary, self.now) {
+        match NodeMachine::start(config, Seed::new(self.draws.draw()), durable, binary, self.processes.now) {
             Ok(node) => {
                 self.history.check_state(&node);
-                let process =
-                    Process { node, links: SortedMap::new(), tasks: Vec::new(), pending: BTreeSet::new() };
-                self.processes.insert(host, process);
+                self.processes.start(host, node);
+                self.links.insert(host, SortedMap::new());
                 self.drain(host);
             }
             Err(error) => {
@@ -138,25 +133,21 @@ impl Fleet {
     }
 
     pub(super) fn stop(&mut self, host: u64) {
-        if let Some(process) = self.processes.remove(&host) {
-            self.history.check_state(&process.node);
+        if let Some(process) = self.processes.running.remove(&host) {
+            self.history.check_state(&process.machine);
         }
-        self.wire.retain(|(to, _)| *to != host);
-        let links = self.processes.values_mut().flat_map(|process| process.links.values_mut());
+        self.links.remove(&host);
+        let links = self.links.values_mut().flat_map(|links| links.values_mut());
         for link in links.filter(|link| **link == Link::Up(host)) {
             *link = Link::Dialing;
         }
     }
 
     pub(super) fn ask(&mut self, host: u64, from: Caller, request: Request) -> RequestId {
-        let id = self.last_request.next();
-        self.last_request = id;
-        self.narrate(host, format_args!("{id:?} of {from:?}: {request:?}"));
-        if let Some(process) = self.processes.get_mut(&host) {
-            process.pending.insert(id);
-        }
-        self.give(host, NodeInput::request(id, from, request.into()));
-        id
+        self.narrate(host, format_args!("{from:?} asks: {request:?}"));
+        let input = self.processes.request(host, from, request);
+        self.give(host, input);
+        self.processes.last_request
     }
 
     pub(super) fn propose(&mut self, host: u64) -> RequestId {
@@ -164,54 +155,33 @@ impl Fleet {
         self.ask(host, Caller::Client, Request::Propose(Proposal::Command(vec![self.last_command].into())))
     }
 
-    pub(super) fn give(&mut self, host: u64, input: NodeInput) {
-        if let Some(process) = self.processes.get_mut(&host) {
-            process.node.handle(self.now, input);
-            self.drain(host);
-        }
-    }
-
     pub(super) fn pass_millis(&mut self, millis: u64) {
-        let end = self.now + Duration::from_millis(millis);
-        while self.now < end {
-            self.now = self.now + TICK;
-            for (host, input) in mem::take(&mut self.wire) {
-                if let Some(process) = self.processes.get_mut(&host) {
-                    process.node.handle(self.now, input);
-                }
-            }
+        let end = self.processes.now + Duration::from_millis(millis);
+        while self.processes.now < end {
             for host in self.running() {
-                self.tick(host);
+                self.update_links(host);
             }
+            self.pass(TICK);
         }
-        for process in self.processes.values() {
-            self.history.check_state(&process.node);
+        for process in self.processes.running.values() {
+            self.history.check_state(&process.machine);
         }
     }
 
-    fn tick(&mut self, host: u64) {
-        let changes: Vec<_> = self.processes[&host]
-            .links
-            .iter()
-            .filter_map(|(name, link)| self.link_change(host, name, *link))
-            .collect();
-        let process = self.processes.get_mut(&host).expect("the process runs");
-        for (name, link) in changes {
+    fn update_links(&mut self, host: u64) {
+        let changes = self.links[&host].iter().filter_map(|(name, link)| self.link_change(host, name, *link));
+        for (name, link) in Vec::from_iter(changes) {
             let state = match link {
                 Link::Up(peer) => LinkState::Up { node: self.hosts[&peer].config.id },
                 Link::Dialing | Link::Down => LinkState::Down { reason: "no answer".to_owned() },
             };
-            if state == (LinkState::Up { node: process.node.id() }) {
-                self.history.proved.insert(process.node.id());
+            let own = self.node(host).id();
+            if state == (LinkState::Up { node: own }) {
+                self.history.proved.insert(own);
             }
-            process.links.insert(name.clone(), link);
-            process.node.handle(self.now, NodeInput::link(name, state));
+            self.links.entry(host).or_default().insert(name.clone(), link);
+            self.processes.handle(host, NodeInput::link(name, state));
         }
-        for task in mem::take(&mut process.tasks) {
-            let installed = self.hosts.get_mut(&host).expect("a process has a host");
-            process.node.handle(self.now, task.run(&mut installed.disk));
-        }
-        process.node.handle_timeout(self.now);
         self.drain(host);
     }
 
@@ -219,52 +189,15 @@ impl Fleet {
     fn link_change(&self, host: u64, name: &PeerName, link: Link) -> Option<(PeerName, Link)> {
         let peer = if let Link::Up(peer) = link { Some(peer) } else { self.dns.get(name).copied() };
         let is_reached = |peer: &u64| {
-            self.processes.contains_key(peer) && self.isolated.contains(peer) == self.isolated.contains(&host)
+            self.links.contains_key(peer) && self.isolated.contains(peer) == self.isolated.contains(&host)
         };
         let next = peer.filter(is_reached).map_or(Link::Down, Link::Up);
         (next != link).then(|| (name.clone(), next))
     }
 
-    fn drain(&mut self, host: u64) {
-        while let Some(process) = self.processes.get_mut(&host) {
-            let observe = |output: &Output| {
-                if let Output::Write(WriteBatch { standing: Some(standing), .. }) = output {
-                    self.history.check_standing(&self.hosts[&host], standing);
-                }
-            };
-            match process.node.poll_observed(observe) {
-                None => return,
-                Some(NodeOutput::Send { to, message }) => self.send(host, &to, message.into()),
-                Some(NodeOutput::Dial(name)) => _ = process.links.insert(name, Link::Dialing),
-                Some(NodeOutput::HangUp(name)) => _ = process.links.remove(&name),
-                Some(NodeOutput::Store(task)) => process.tasks.push(task),
-                Some(NodeOutput::Job(job)) => self.wire.push((host, job.run())),
-                Some(NodeOutput::ReadWallClock) => self.wire.push((host, NodeInput::wall_clock(self.wall()))),
-                Some(NodeOutput::Gossip(swim::Output::Resolve(name))) => self.resolve(host, name),
-                Some(NodeOutput::Lineage(lineage)) => self.history.lineages.push(lineage),
-                Some(NodeOutput::Reply { id, reply }) => {
-                    assert!(process.pending.remove(&id), "a request has only one reply");
-                    self.narrate(host, format_args!("{id:?}: {reply:?}"));
-                    self.replies.insert(id, reply.into());
-                }
-                Some(NodeOutput::Event(event)) if !matches!(event, Event::Metadata { .. }) => {
-                    self.narrate(host, format_args!("{event:?}"));
-                    self.history.check_event(&event);
-                }
-                Some(NodeOutput::Stop(result)) => {
-                    if let Err(halt) = result {
-                        self.history.check_halt(&process.node, &halt);
-                    }
-                    self.stop(host);
-                }
-                Some(_) => {}
-            }
-        }
-    }
-
     fn send(&mut self, host: u64, to: &Peer, message: Message) {
         let sender = self.node(host);
-        let peers = self.processes[&host].links.iter().filter_map(|(name, link)| {
+        let peers = self.links[&host].iter().filter_map(|(name, link)| {
             let Link::Up(peer) = *link else { return None };
             let is_meant = match to {
                 Peer::Address(address) => address == name,
@@ -280,7 +213,7 @@ impl Fleet {
         let may_cross =
             matches!(message, Message::Formation(_) | Message::Forwarded { .. } | Message::Notice { .. });
         if may_cross || !is_foreign(&peer) || !self.is_duplicate(sender.id()) {
-            self.wire.push((peer, NodeInput::message(sender.id(), message.into())));
+            self.processes.schedule(peer, TICK, Work::Input(NodeInput::message(sender.id(), message.into())));
         }
     }
 
@@ -295,7 +228,57 @@ impl Fleet {
         let parsed = all.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
         let possible = parsed.filter(|found| name.as_str().starts_with("host") || !found.ip().is_loopback());
         let addresses = possible.filter(|_| self.draws.chance(1, 3)).collect();
-        self.wire.push((host, NodeInput::gossip(swim::Input::Resolved { name, addresses })));
+        let resolved = NodeInput::gossip(swim::Input::Resolved { name, addresses });
+        self.processes.schedule(host, TICK, Work::Input(resolved));
+    }
+}
+
+impl Driver for Fleet {
+    type Host = u64;
+    type Machine = Journal;
+
+    fn processes(&mut self) -> &mut Processes<u64, Journal> {
+        &mut self.processes
+    }
+
+    fn poll(&mut self, host: u64) -> Option<NodeOutput> {
+        self.processes.running.get_mut(&host)?.machine.poll_observed(|output| {
+            if let Output::Write(WriteBatch { standing: Some(standing), .. }) = output {
+                self.history.check_standing(&self.hosts[&host], standing);
+            }
+        })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
+    fn carry_out(&mut self, host: u64, output: NodeOutput) {
+        match output {
+            NodeOutput::Send { to, message } => self.send(host, &to, message.into()),
+            NodeOutput::Dial(name) => _ = self.links.entry(host).or_default().insert(name, Link::Dialing),
+            NodeOutput::HangUp(name) => _ = self.links.entry(host).or_default().remove(&name),
+            NodeOutput::Store(task) => self.processes.schedule(host, TICK, Work::Task(task)),
+            NodeOutput::Job(job) => self.processes.schedule(host, TICK, Work::Job(job)),
+            NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),
+            NodeOutput::Lineage(lineage) => self.history.lineages.push(lineage),
+            NodeOutput::Reply { id, reply } => {
+                self.narrate(host, format_args!("{id:?}: {reply:?}"));
+                self.replies.insert(id, reply.into());
+            }
+            NodeOutput::Event(event) if !matches!(event, Event::Metadata { .. }) => {
+                self.narrate(host, format_args!("{event:?}"));
+                self.history.check_event(&event);
+            }
+            NodeOutput::Stop(result) => {
+                if let Err(halt) = result {
+                    self.history.check_halt(self.processes.node(host), &halt);
+                }
+                self.stop(host);
+            }
+            _ => {}
+        }
+    }
+
+    fn run_task(&mut self, host: u64, task: StoreTask) -> NodeInput {
+        task.run(&mut self.hosts.get_mut(&host).expect("a process has a host").disk)
     }
 }
 

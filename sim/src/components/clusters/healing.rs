@@ -33,8 +33,8 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     fleet.pass_millis(2000);
     let mut serving = Vec::new();
     for (host, id) in asked {
-        let Some(process) = fleet.processes.get(&host) else { continue };
-        let version = process.node.cluster_state().rules().map_or(1, |rules| rules.version);
+        let Some(process) = fleet.processes.running.get(&host) else { continue };
+        let version = process.machine.cluster_state().rules().map_or(1, |rules| rules.version);
         match fleet.replies.get(&id) {
             Some(Reply::Done { .. }) => {
                 fleet.history.marks.add(Mark::Served, 1);
@@ -53,7 +53,7 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
 }
 
 fn have_met(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
-    let is_linked = fleet.processes[&ours].links.values().any(|link| *link == Link::Up(theirs));
+    let is_linked = fleet.links[&ours].values().any(|link| *link == Link::Up(theirs));
     // After the leap of a recovery, a cluster may take any unknown ID for a lost member.
     let is_recovered = |host| fleet.node(host).indexes().is_some_and(|it| it.last.value() > u32::MAX.into());
     is_linked
@@ -76,11 +76,11 @@ fn listens(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
 
 /// Each request has its reply, and a connected quorum that agrees on its members has a leader.
 fn check_members(fleet: &Fleet) -> Option<String> {
-    for (host, process) in &fleet.processes {
+    for (host, process) in &fleet.processes.running {
         if let Some(id) = process.pending.first() {
             return Some(format!("host {host} does not reply to {id:?}"));
         }
-        let node = &process.node;
+        let node = &process.machine;
         let Some(members) = node.membership().filter(|members| members.is_voter(node.id())) else { continue };
         let agrees = |peer: &u64| {
             let other = fleet.node(*peer);

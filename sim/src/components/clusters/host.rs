@@ -1,10 +1,7 @@
-//! A host, and the process that runs on it.
+//! A host, and its links.
 
-use std::collections::BTreeSet;
-
-use rivven_cluster::id::{PeerName, RequestId};
-use rivven_cluster::node::{Config, MemoryStorage, NodeMachine, StoreTask};
-use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::{Config, MemoryStorage};
 
 use super::journal::Journal;
 
@@ -17,14 +14,6 @@ pub(super) struct Host {
     pub(super) config: Config,
     pub(super) binary: Journal,
     pub(super) disk: MemoryStorage,
-}
-
-pub(super) struct Process {
-    pub(super) node: NodeMachine<Journal>,
-    pub(super) links: SortedMap<PeerName, Link>,
-    pub(super) tasks: Vec<StoreTask>,
-    /// Requests that have no reply yet.
-    pub(super) pending: BTreeSet<RequestId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

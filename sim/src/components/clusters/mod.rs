@@ -29,31 +29,20 @@ use rivven_cluster::rng::Seed;
 
 use self::fleet::Fleet;
 use self::marks::Mark;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
 /// Silence after which a joining node replaces a member.
 const REPLACEMENT_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
 
-/// The world of misconfigured nodes, and of several clusters with one name.
-pub struct Clusters;
-
-impl Component for Clusters {
-    fn command(&self) -> String {
-        "clusters".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_MILLIS)]).enter();
-        let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), narrates);
-        let result = caught(|| {
-            operator::operate(&mut fleet);
-            healing::heal(&mut fleet);
-        });
-        Outcome { trace: 0, marks: fleet.history.marks.including(Mark::ALL), violation: result.err() }
-    }
-
-    fn covering_seeds(&self) -> u64 {
-        100
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_MILLIS)]).enter();
+    let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), narrates);
+    let result = caught(|| {
+        operator::operate(&mut fleet);
+        healing::heal(&mut fleet);
+    });
+    Outcome { trace: 0, marks: fleet.history.marks.including(Mark::ALL), violation: result.err() }
 }

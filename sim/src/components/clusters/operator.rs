@@ -19,6 +19,7 @@ use super::journal::Journal;
 use super::tokens::Tokens;
 use super::{requests, strangers};
 use crate::cluster::world::identities::node_id;
+use crate::components::driver::Driver as _;
 
 const STEPS: usize = 32;
 /// Number of requests, or of kinds of messages, in one step.
@@ -144,7 +145,7 @@ impl Operator<'_> {
             return self.restart(host, Edit::Nothing);
         }
         let contact = fleet.pick(&contacts);
-        let spare = (1..=HOSTS).find(|host| !fleet.processes.contains_key(host));
+        let spare = (1..=HOSTS).find(|host| !fleet.links.contains_key(host));
         if fleet.draws.chance(1, 3) {
             fleet.propose(contact);
         }
@@ -165,7 +166,9 @@ impl Operator<'_> {
                 fleet.dns.insert(address(host), target);
                 self.restart(host, Edit::Nothing);
             }
-            (Action::Pause, _) => fleet.now = fleet.now + Duration::from_secs(fleet.pick(&[11, 31])),
+            (Action::Pause, _) => {
+                fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
+            }
             (Action::Kill, _) => fleet.stop(host),
             (Action::Leave, _) => fleet.give(contact, NodeInput::leave()),
             (Action::Restart(edit), _) => self.restart(host, edit),
@@ -223,7 +226,8 @@ impl Operator<'_> {
         let fleet = &mut *self.fleet;
         let mut edited = fleet.hosts[&host].clone();
         // Without a lineage, the operator has to keep two clusters with the same founders apart.
-        let has_lineage = fleet.processes.get(&host).is_some_and(|process| process.node.lineage().is_some());
+        let has_lineage =
+            fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
         match edit {
             Edit::Peers => {
                 edited.config.peers = (0..fleet.draws.below(3)).map(|_| address(fleet.draw_host())).collect()

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::fleet::Fleet;
 use super::host::address;
 use crate::cluster::world::identities::node_id;
+use crate::components::driver::Driver as _;
 
 /// The first ID that no host gets.
 const STRANGER: u64 = 1000;
@@ -70,7 +71,7 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
         let Some(message) = draw(fleet, host, from, kind) else { return };
         fleet.give(host, NodeInput::message(from, message.into()));
         assert_eq!(fleet.node(host).standing(), before, "{kind:?} from {from} changes no role");
-        assert!(fleet.processes[&host].links.len() <= LINKS_MAX, "the links of a node are limited");
+        assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
     }
     assert_eq!(fleet.node(host).status().halted, halted, "{kind:?} stops no node");
 }

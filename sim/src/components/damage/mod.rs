@@ -24,21 +24,14 @@ mod segments;
 
 use self::marks::Mark;
 use self::run::Run;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// The world of one damaged store.
-pub struct Damage;
-
-impl Component for Damage {
-    fn command(&self) -> String {
-        "damage".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut run = Run::new(seed, narrates);
-        let play = if seed.is_multiple_of(10) { redb_store::play } else { segments::play };
-        let violation = caught(|| play(&mut run)).err();
-        Outcome { trace: 0, marks: run.marks.including(Mark::ALL), violation }
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut run = Run::new(seed, narrates);
+    let play = if seed.is_multiple_of(10) { redb_store::play } else { segments::play };
+    let violation = caught(|| play(&mut run)).err();
+    Outcome { trace: 0, marks: run.marks.including(Mark::ALL), violation }
 }

@@ -52,6 +52,10 @@ pub(super) fn play(run: &mut Run) {
         }
         let cut = *pick(&mut node.run.choices, &[Cut::Killed, Cut::Torn, Cut::Lost]);
         node.disk.cut(cut, &mut node.run.choices);
+        if node.run.choices.chance(1, 3) && node.disk.content("checkpoint").is_some() {
+            node.run.narrate(format_args!("the checkpoint is lost"));
+            layout::remove(&node.disk, "checkpoint");
+        }
     }
 }
 

@@ -1,17 +1,15 @@
-//! Drives the nodes, their jobs and their network, and checks their replies and events.
+//! The nodes, their jobs and their network, and the rules for their replies and events.
 
 use core::fmt::Arguments;
 use core::mem::replace;
 use core::time::Duration;
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use rivven_cluster::id::{LogIndex, NodeId, RequestId};
-use rivven_cluster::machine::Machine as _;
+use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{
-    Caller, Event, Input, Job, LinkState, Message, Node, Output, Peer, Problem, Reply, Request,
-    SnapshotMessage,
+    Caller, Event, Input, Job, Message, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Problem, Reply,
+    Request, SnapshotMessage, StoreTask,
 };
 use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Position;
@@ -19,41 +17,26 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Stored;
-use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 
 use super::disk::Disk;
-use super::host::{Host, address, ids};
+use super::host::Host;
 use super::marks::Mark;
 use super::rows::command;
 use super::table::UNREADABLE;
 use crate::components::Counts;
+use crate::components::driver::{Driver, Processes, Work, link_to, recipient, three_nodes};
 use crate::kit::runtime::choice::{below, pick};
-use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
 /// Seconds after the last fault within which all nodes must serve a new write.
 const HEALING_SECONDS: u64 = 200;
 
-enum Due {
-    Input(Input),
-    Job(Job),
-}
-
-pub(super) struct Process {
-    pub(super) node: Node<Stored>,
-    number: u64,
-    queue: Queue<Due>,
-    deadline: Option<Instant>,
-    /// The highest index at which it has answered a query.
-    served: LogIndex,
-}
-
 pub(super) struct Cluster {
     pub(super) random: Stream,
     pub(super) marks: Counts,
     pub(super) hosts: SortedMap<NodeId, Host>,
-    pub(super) processes: SortedMap<NodeId, Process>,
+    pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the messages of transfers that meet a fault.
     pub(super) fault_percent: u64,
     /// What happens during a slow read. `None` if all jobs are fast.
@@ -64,10 +47,8 @@ pub(super) struct Cluster {
     pub(super) stale: Disk,
     /// Earlier messages of transfers, by their kind.
     sent: SortedMap<u64, Vec<Bytes>>,
-    now: Instant,
-    request: RequestId,
-    /// The requests that have no reply yet.
-    open: BTreeSet<RequestId>,
+    /// The highest index at which the process of each node has answered a query.
+    served: SortedMap<NodeId, LogIndex>,
     narrates: bool,
 }
 
@@ -77,15 +58,13 @@ impl Cluster {
             random,
             marks: Counts::default(),
             hosts: SortedMap::new(),
-            processes: SortedMap::new(),
+            processes: Processes::new(),
             fault_percent: 0,
             during_read: None,
             reader: None,
             stale: Disk::default(),
             sent: SortedMap::new(),
-            now: Instant::ORIGIN,
-            request: RequestId::default(),
-            open: BTreeSet::new(),
+            served: SortedMap::new(),
             narrates,
         }
     }
@@ -95,7 +74,7 @@ impl Cluster {
         self.hosts = Host::draw_all(&mut self.random).map(|host| (host.id, host)).into();
         self.heal();
         self.write(40, 1000);
-        self.pass(3000);
+        self.pass_millis(3000);
         self.heal();
     }
 
@@ -114,37 +93,41 @@ impl Cluster {
             disk.is_unreadable = false;
             last = last.max(disk.committed.rows.summary().index);
         }
-        let history = Arc::clone(&self.hosts[&ids()[0]].history);
+        let history = Arc::clone(&self.hosts[&three_nodes()[0]].history);
         for _ in 0..HEALING_SECONDS {
-            for id in ids() {
+            for id in three_nodes() {
                 self.start(id);
                 self.query(id);
             }
             let written = lock(&history).range(last.next()..).next().map(|(index, _)| *index);
             match written {
-                Some(index) if self.processes.values().all(|process| process.served >= index) => return,
+                Some(index) if self.served.values().all(|served| *served >= index) => return,
                 Some(_) => {}
                 None => self.write(1, 10),
             }
-            self.pass(1000);
+            self.pass_millis(1000);
         }
-        let nodes =
-            self.processes.values().map(|it| (it.node.lacks_state(), it.node.standing(), it.node.indexes()));
+        let nodes = self
+            .processes
+            .running
+            .values()
+            .map(|it| (it.machine.lacks_state(), it.machine.standing(), it.machine.indexes()));
         panic!("the nodes do not converge: {:?}", Vec::from_iter(nodes));
     }
 
     pub(super) fn narrate(&self, what: Arguments<'_>) {
         if self.narrates {
-            println!("{:>7} ms: {what}", self.now.as_nanos() / 1_000_000);
+            println!("{:>7} ms: {what}", self.processes.now.as_nanos() / 1_000_000);
         }
     }
 
     /// Starts a node, unless it is running.
     pub(super) fn start(&mut self, id: NodeId) {
-        let Some(host) = self.hosts.get_mut(&id).filter(|_| !self.processes.contains_key(&id)) else {
+        if self.processes.running.contains_key(&id) {
             return;
-        };
-        let node = match host.start(&mut self.random, self.now) {
+        }
+        let host = self.hosts.get_mut(&id).expect("one of the three");
+        let node = match host.start(&mut self.random, self.processes.now) {
             Ok(node) => node,
             Err(error) => {
                 assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
@@ -152,24 +135,11 @@ impl Cluster {
                 return self.crash(id);
             }
         };
-        let number = self.random.draw();
-        self.processes.insert(
-            id,
-            Process {
-                node,
-                number,
-                deadline: Some(self.now),
-                queue: Queue::default(),
-                served: LogIndex::default(),
-            },
-        );
-        for node in ids().into_iter().filter(|peer| *peer != id) {
-            self.schedule(
-                id,
-                0,
-                Due::Input(Input::Link { name: address(node), state: LinkState::Up { node } }),
-            );
-            self.schedule(node, 0, Due::Input(Input::Unreachable(id)));
+        self.processes.start(id, NodeMachine::new(node));
+        self.served.insert(id, LogIndex::default());
+        for peer in three_nodes().into_iter().filter(|peer| *peer != id) {
+            self.schedule(id, 0, Work::Input(link_to(peer)));
+            self.schedule(peer, 0, Work::Input(NodeInput::unreachable(id)));
         }
     }
 
@@ -178,7 +148,8 @@ impl Cluster {
         let loses_power = self.random.chance(1, 2);
         let host = self.host(id);
         host.disk = host.disk.after_crash(loses_power);
-        self.processes.remove(&id);
+        self.processes.running.remove(&id);
+        self.served.remove(&id);
     }
 
     pub(super) fn host(&mut self, id: NodeId) -> &mut Host {
@@ -186,8 +157,7 @@ impl Cluster {
     }
 
     pub(super) fn write(&mut self, count: u64, bytes_max: u64) {
-        let leaders = self.processes.iter().filter(|(_, process)| process.node.has_committed_in_its_term());
-        for id in Vec::from_iter(leaders.map(|(id, _)| *id)) {
+        for id in self.processes.leaders() {
             for place in 0..count {
                 let command = command(&mut self.random, bytes_max);
                 self.ask(id, place / 8 * 100, Request::Propose(Proposal::Command(command)));
@@ -200,73 +170,20 @@ impl Cluster {
     }
 
     fn ask(&mut self, id: NodeId, millis: u64, request: Request) {
-        self.request = self.request.next();
-        self.open.insert(self.request);
-        self.schedule(
-            id,
-            millis,
-            Due::Input(Input::Request { id: self.request, from: Caller::Operator, request }),
-        );
+        let input = self.processes.request(id, Caller::Operator, request);
+        self.schedule(id, millis, Work::Input(input));
     }
 
-    fn schedule(&mut self, id: NodeId, millis: u64, due: Due) {
-        if let Some(process) = self.processes.get_mut(&id) {
-            process.queue.push((self.now + Duration::from_millis(millis)).as_nanos(), due);
-        }
+    fn schedule(&mut self, id: NodeId, millis: u64, work: Work) {
+        self.processes.schedule(id, Duration::from_millis(millis), work);
     }
 
     /// Lets time pass. It may stop early while a node installs a copy, so that the next step meets that.
-    pub(super) fn pass(&mut self, millis: u64) {
-        let end = self.now + Duration::from_millis(millis);
-        let next = |(id, process): (&NodeId, &Process)| {
-            let queued = process.queue.next_at().map(Instant::from_nanos);
-            Some((queued.into_iter().chain(process.deadline).min()?, *id))
-        };
-        while let Some((at, id)) = self.processes.iter().filter_map(next).min().filter(|(at, _)| *at <= end) {
-            self.now = self.now.max(at);
-            self.turn(id);
-            if core::mem::take(&mut self.hosts[&id].disk.state().has_read_spool) && self.random.chance(2, 3) {
-                return;
-            }
-        }
-        self.now = self.now.max(end);
-    }
-
-    fn turn(&mut self, id: NodeId) {
-        let Process { node, queue, number, deadline, .. } =
-            self.processes.get_mut(&id).expect("it is running");
-        match queue.next_at().filter(|at| *at <= self.now.as_nanos()).and_then(|_| queue.pop()) {
-            Some((_, Due::Input(input))) => node.handle(self.now, input),
-            Some((_, Due::Job(job))) => {
-                let (number, result) = (*number, self.run(id, job));
-                if self.processes.get(&id).is_some_and(|process| process.number == number) {
-                    self.schedule(id, 1, Due::Input(result));
-                }
-                return;
-            }
-            None => node.handle_timeout(self.now),
-        }
-        let outputs = Vec::from_iter(core::iter::from_fn(|| node.poll()));
-        let jobs = Vec::from_iter(core::iter::from_fn(|| node.poll_job()));
-        *deadline = node.deadline();
-        for job in jobs {
-            let stalls = self.during_read.is_some() && self.random.chance(1, 4000);
-            let millis = if stalls { 35_000 } else { self.random.below(10) };
-            self.schedule(id, millis, Due::Job(job));
-        }
-        for output in outputs {
-            self.carry_out(id, output);
-        }
-    }
-
-    fn run(&mut self, id: NodeId, job: Job) -> Input {
-        // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
-        let may_lock = self.processes[&id].node.lacks_state();
-        match (&job, self.during_read) {
-            (Job::Background(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed(),
-            (_, Some(step)) if self.random.chance(1, 30) && !may_lock => self.run_slowly(id, job, step),
-            _ => job.run(),
-        }
+    pub(super) fn pass_millis(&mut self, millis: u64) {
+        self.reaches(Duration::from_millis(millis), |cluster| {
+            let has_read = |host: &Host| core::mem::take(&mut host.disk.state().has_read_spool);
+            cluster.hosts.values().any(has_read) && cluster.random.chance(2, 3)
+        });
     }
 
     /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
@@ -300,37 +217,15 @@ impl Cluster {
         result
     }
 
-    fn carry_out(&mut self, id: NodeId, output: Output) {
-        match output {
-            Output::Write(batch) => {
-                self.host(id).write(&batch);
-                self.schedule(id, 2, Due::Input(Input::Written(batch.id)));
-            }
-            Output::SaveSnapshot(_) => self.schedule(id, 5, Due::Input(Input::SnapshotSaved)),
-            Output::Send { to: Peer::Node(to), message } => self.send(id, to, message),
-            Output::Send { to: Peer::Address(name), message } => {
-                let to = ids().into_iter().find(|peer| address(*peer) == name);
-                self.send(id, to.expect("only members get messages"), message);
-            }
-            Output::Reply { id: request, reply } => {
-                assert!(self.open.remove(&request), "a request has two replies");
-                self.check_reply(id, &reply);
-            }
-            Output::Event(event) => self.check_event(id, &event),
-            Output::BuildSnapshot
-            | Output::Read { .. }
-            | Output::Dial(_)
-            | Output::HangUp(_)
-            | Output::Gossip(_) => {}
-        }
-    }
-
-    fn send(&mut self, mut from: NodeId, to: NodeId, mut message: Message) {
-        let Some(receiver) = self.hosts.get(&to) else {
+    fn send(&mut self, mut from: NodeId, to: &Peer, mut message: Message) {
+        let Some(to) = recipient(to) else {
             return assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
         };
-        if self.hosts[&from].is_isolated || receiver.is_isolated || !self.processes.contains_key(&to) {
-            return self.schedule(from, 10, Due::Input(Input::Unreachable(to)));
+        if self.hosts[&from].is_isolated
+            || self.hosts[&to].is_isolated
+            || !self.processes.running.contains_key(&to)
+        {
+            return self.schedule(from, 10, Work::Input(NodeInput::unreachable(to)));
         }
         if let Message::Transfer(SnapshotMessage::Part { parcel, bytes, .. }) = &mut message
             && parcel.at == Position::default()
@@ -345,12 +240,12 @@ impl Cluster {
                 Some(2) => bytes.truncate(below(&mut self.random, bytes.len() + 1)),
                 Some(3) => {
                     let millis = self.random.between(10, 30);
-                    self.schedule(to, millis, Due::Input(Input::Message { from, message: message.clone() }));
+                    self.schedule(to, millis, Work::Input(NodeInput::message(from, message.clone().into())));
                 }
                 Some(_) => *bytes = pick(&mut self.random, &sent[recent..]).clone(),
             }
         }
-        self.schedule(to, 10, Due::Input(Input::Message { from, message }));
+        self.schedule(to, 10, Work::Input(NodeInput::message(from, message.into())));
     }
 
     fn check_reply(&mut self, id: NodeId, reply: &Reply) {
@@ -361,8 +256,8 @@ impl Cluster {
         };
         let chain = lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
         assert_eq!(*answer, codec::encode(&Some(chain)), "node {id} has wrong rows at index {index}");
-        if let (Reply::Answer { .. }, Some(process)) = (reply, self.processes.get_mut(&id)) {
-            process.served = process.served.max(*index);
+        if let (Reply::Answer { .. }, Some(served)) = (reply, self.served.get_mut(&id)) {
+            *served = (*served).max(*index);
         }
     }
 
@@ -384,5 +279,46 @@ impl Cluster {
             Event::Problem(Problem::NoRoomForState { .. }) => self.marks.add(Mark::NoRoom, 1),
             _ => {}
         }
+    }
+}
+
+impl Driver for Cluster {
+    type Host = NodeId;
+    type Machine = Stored;
+
+    fn processes(&mut self) -> &mut Processes<NodeId, Stored> {
+        &mut self.processes
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
+    fn carry_out(&mut self, id: NodeId, output: NodeOutput) {
+        match output {
+            NodeOutput::Store(task) => self.schedule(id, 2, Work::Task(task)),
+            NodeOutput::Job(job) => {
+                let stalls = self.during_read.is_some() && self.random.chance(1, 4000);
+                let millis = if stalls { 35_000 } else { self.random.between(1, 11) };
+                self.schedule(id, millis, Work::Job(job));
+            }
+            NodeOutput::Send { to, message } => self.send(id, &to, message.into()),
+            NodeOutput::Reply { reply, .. } => self.check_reply(id, &reply.into()),
+            NodeOutput::Event(event) => self.check_event(id, &event),
+            _ => {}
+        }
+    }
+
+    fn run_task(&mut self, id: NodeId, task: StoreTask) -> NodeInput {
+        task.run(&mut self.host(id).log)
+    }
+
+    fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
+        // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
+        let may_lock = self.processes.node(id).lacks_state();
+        let job = job.into_released(id);
+        let result = match (&job, self.during_read) {
+            (Job::Background(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed(),
+            (_, Some(step)) if self.random.chance(1, 30) && !may_lock => self.run_slowly(id, job, step),
+            _ => job.run(),
+        };
+        NodeInput::of_released(result, id)
     }
 }

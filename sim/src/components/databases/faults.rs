@@ -8,10 +8,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::Cluster;
 use super::disk::{Disk, SPOOL, Tables};
-use super::host::{Host, RESERVE_BYTES, ids};
+use super::host::{Host, RESERVE_BYTES};
 use super::operator;
 use super::rows::command;
 use super::table::History;
+use crate::components::driver::three_nodes;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Number of the journal record that has the progress of a database.
@@ -52,25 +53,29 @@ const WEIGHTS: [(Step, usize); 13] = [
 
 /// Takes one step, restarts the nodes that have crashed, and lets some time pass.
 pub(super) fn step(cluster: &mut Cluster) {
-    let fetching =
-        cluster.processes.iter().find(|(_, process)| process.node.lacks_state()).map(|(id, _)| *id);
+    let fetching = cluster
+        .processes
+        .running
+        .iter()
+        .find(|(_, process)| process.machine.lacks_state())
+        .map(|(id, _)| *id);
     let id = fetching
         .or(cluster.reader)
         .filter(|_| cluster.random.chance(3, 4))
-        .unwrap_or(*pick(&mut cluster.random, &ids()));
+        .unwrap_or(*pick(&mut cluster.random, &three_nodes()));
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     let is_calm = fetching.is_none() && cluster.random.chance(1, 3);
     let step = if is_calm { Step::Isolate } else { *pick(&mut cluster.random, &steps) };
     cluster.narrate(format_args!("{step:?} at node {id}"));
     take(cluster, id, step);
-    for id in ids() {
+    for id in three_nodes() {
         cluster.start(id);
     }
     let millis = cluster.random.below(2000);
-    cluster.pass(millis);
-    for id in ids() {
-        if !cluster.processes.contains_key(&id) && cluster.random.chance(1, 2) {
+    cluster.pass_millis(millis);
+    for id in three_nodes() {
+        if !cluster.processes.running.contains_key(&id) && cluster.random.chance(1, 2) {
             rehearse(cluster, id);
         }
     }
@@ -93,7 +98,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
             host.is_isolated = true;
             for _ in 0..2 {
                 cluster.write(16, 1500);
-                cluster.pass(1200);
+                cluster.pass_millis(1200);
             }
             cluster.host(id).is_isolated = false;
         }
@@ -133,7 +138,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
         }
         Step::DamageDatabase => damage_first_node(cluster),
         Step::Upgrade => {
-            for id in ids() {
+            for id in three_nodes() {
                 cluster.crash(id);
                 cluster.host(id).release += 1;
             }
@@ -144,7 +149,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
 
 fn damage_first_node(cluster: &mut Cluster) {
     // The other two remain a quorum.
-    let victim = ids()[0];
+    let victim = three_nodes()[0];
 
     cluster.crash(victim);
     damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale, &mut cluster.random);

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::{Owner, Storage as _};
-use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Config, Durable, Limits, MemoryStorage, Node, StartError, WriteBatch};
 use rivven_cluster::primitives::{lock, to_u64};
 use rivven_cluster::rng::{Seed, Stream};
@@ -14,17 +14,10 @@ use rivven_cluster::time::Instant;
 use super::disk::Disk;
 use super::rows::{InMemory, Rows};
 use super::table::{History, Table};
+use crate::components::driver::{address, three_nodes};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const RESERVE_BYTES: usize = 16_000;
-
-pub(super) fn ids() -> [NodeId; 3] {
-    [1, 2, 3].map(|number| NodeId::new(number).expect("it is not zero"))
-}
-
-pub(super) fn address(id: NodeId) -> PeerName {
-    format!("node{id}:9093").parse().expect("a host and a port")
-}
 
 #[derive(Clone)]
 pub(super) struct Host {
@@ -56,7 +49,7 @@ impl Host {
             snapshot_part_bytes: *pick(random, &[100, 300, 300, 2000]),
             ..Limits::default()
         };
-        ids().map(|id| {
+        three_nodes().map(|id| {
             let copies_file = random.chance(files_in_four, 4);
             let has_directory = copies_file || random.chance(7, 8);
             Host {
@@ -99,7 +92,7 @@ impl Host {
     }
 
     pub(super) fn config(&self) -> Config {
-        let peers = ids().into_iter().filter(|peer| *peer != self.id).map(address).collect();
+        let peers = three_nodes().into_iter().filter(|peer| *peer != self.id).map(address).collect();
         let mut config = Config { limits: self.limits, ..Config::new(self.id, address(self.id), peers) };
         config.timing.heartbeat_interval = Duration::from_millis(150);
         config

@@ -24,38 +24,27 @@ use rivven_cluster::rng::Seed;
 
 use self::cluster::Cluster;
 use self::marks::Mark;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
 const STEPS: usize = 60;
 
-/// The world of three nodes with a state on disk.
-pub struct Databases;
-
-impl Component for Databases {
-    fn command(&self) -> String {
-        "databases".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut random = Seed::new(seed).stream("databases", 0);
-        let lower = |knob| Some((knob, NonZeroU16::new(*pick(&mut random, &[1, 3000, 30_000]))?));
-        let knobs = [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes];
-        let _scope = knobs.into_iter().filter_map(lower).collect::<Knobs>().enter();
-        let mut cluster = Cluster::new(random, narrates);
-        let played = caught(|| {
-            cluster.form();
-            cluster.during_read = Some(faults::step);
-            for _ in 0..STEPS {
-                faults::step(&mut cluster);
-            }
-            cluster.heal();
-        });
-        Outcome { trace: 0, marks: cluster.marks.including(Mark::ALL), violation: played.err() }
-    }
-
-    fn covering_seeds(&self) -> u64 {
-        200
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut random = Seed::new(seed).stream("databases", 0);
+    let lower = |knob| Some((knob, NonZeroU16::new(*pick(&mut random, &[1, 3000, 30_000]))?));
+    let knobs = [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes];
+    let _scope = knobs.into_iter().filter_map(lower).collect::<Knobs>().enter();
+    let mut cluster = Cluster::new(random, narrates);
+    let played = caught(|| {
+        cluster.form();
+        cluster.during_read = Some(faults::step);
+        for _ in 0..STEPS {
+            faults::step(&mut cluster);
+        }
+        cluster.heal();
+    });
+    Outcome { trace: 0, marks: cluster.marks.including(Mark::ALL), violation: played.err() }
 }

@@ -31,8 +31,8 @@ use rivven_cluster::state_machine::{Context, StateMachine as _};
 use serde::de::DeserializeOwned;
 
 use self::topic::Partition;
+use super::Counts;
 pub use super::Outcome;
-use super::{Component, Counts};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
@@ -52,19 +52,6 @@ marks! {
     Slow "a slow program lost its partition",
     Unawaited "an application did not wait for its commit",
     Left "a member left in order",
-}
-
-/// The world of one consumer group.
-pub struct Groups;
-
-impl Component for Groups {
-    fn command(&self) -> String {
-        "groups".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        play(seed, narrates)
-    }
 }
 
 /// Runs one seed, and prints what happens if `narrates` is set.
@@ -292,9 +279,9 @@ mod tests {
     #[test]
     fn invariants_hold_and_runs_are_deterministic() {
         for seed in 1..=30 {
-            let outcome = Groups.play(seed, false);
+            let outcome = play(seed, false);
             assert_eq!(outcome.violation, None, "seed {seed}");
-            assert_eq!(outcome, Groups.play(seed, false), "seed {seed}");
+            assert_eq!(outcome, play(seed, false), "seed {seed}");
         }
     }
 }

@@ -16,7 +16,7 @@ mod settings;
 use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
-use super::{Component, Counts, Outcome};
+use super::{Counts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 type Check = fn(&mut Stream, &mut Counts);
@@ -32,27 +32,20 @@ const CHECKS: [(&str, u64, Check); 7] = [
     ("flights", 1, flights::check),
 ];
 
-/// The world of the input from users and operators.
-pub struct Inputs;
-
-impl Component for Inputs {
-    fn command(&self) -> String {
-        "inputs".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut marks = Counts::default().including(Mark::ALL);
-        let result = caught(|| {
-            for (name, cases, check) in CHECKS {
-                if narrates {
-                    println!("checking {name}");
-                }
-                let mut draws = Seed::new(seed).stream(name, 0);
-                for _ in 0..cases {
-                    check(&mut draws, &mut marks);
-                }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut marks = Counts::default().including(Mark::ALL);
+    let result = caught(|| {
+        for (name, cases, check) in CHECKS {
+            if narrates {
+                println!("checking {name}");
             }
-        });
-        Outcome { trace: 0, marks, violation: result.err() }
-    }
+            let mut draws = Seed::new(seed).stream(name, 0);
+            for _ in 0..cases {
+                check(&mut draws, &mut marks);
+            }
+        }
+    });
+    Outcome { trace: 0, marks, violation: result.err() }
 }

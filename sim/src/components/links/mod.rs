@@ -51,7 +51,7 @@ pub use self::case::{CORNERS, Case};
 use self::case::{Neighbor, Transfer};
 use self::cluster::{Cluster, FAR_NODE, TOPIC, manager, pass_on_panics};
 use self::wire::Wire;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::quic::entropy;
 use crate::kit::runtime::panics::caught;
 
@@ -80,36 +80,27 @@ impl fmt::Display for Measured {
     }
 }
 
-/// The world of one link.
-pub struct Links;
-
-impl Component for Links {
-    fn command(&self) -> String {
-        "links".to_owned()
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let (case, seed) = (Case::of(seed), Seed::new(seed));
+    let measured = caught(|| {
+        entropy::begin(seed);
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
+        let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
+        let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
+        runtime.block_on(async { timeout(limit, transfer).await })
+    });
+    let (holds, result) = match measured {
+        Ok(Ok(measured)) => (measured.used >= case.used_min() && measured.sent <= 120, measured.to_string()),
+        Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
+        Err(panic) => (false, panic),
+    };
+    if narrates {
+        println!("{case}: {result}");
     }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let (case, seed) = (Case::of(seed), Seed::new(seed));
-        let measured = caught(|| {
-            entropy::begin(seed);
-            let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-            let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
-            let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
-            runtime.block_on(async { timeout(limit, transfer).await })
-        });
-        let (holds, result) = match measured {
-            Ok(Ok(measured)) => {
-                (measured.used >= case.used_min() && measured.sent <= 120, measured.to_string())
-            }
-            Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
-            Err(panic) => (false, panic),
-        };
-        if narrates {
-            println!("{case}: {result}");
-        }
-        Outcome { violation: (!holds).then(|| format!("{case}: {result}")), ..Outcome::default() }
-    }
+    Outcome { violation: (!holds).then(|| format!("{case}: {result}")), ..Outcome::default() }
 }
 
 async fn run(case: Case, seed: Seed) -> Measured {

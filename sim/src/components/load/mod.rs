@@ -1,7 +1,7 @@
 //! Simulates three nodes under load, and checks deadlines.
 //!
 //! The cluster worlds inject too many faults at once to enforce tight deadlines. Here, each seed has one disturbance
-//! of random size and timing. A node processes all pending inputs as a batch, and each input and each byte of state
+//! of random size and timing. A node processes all pending inputs as a batch, and each input
 //! costs simulated time. No step may take longer than 20 ms.
 
 mod world;
@@ -16,7 +16,8 @@ use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Proposal;
 
 use self::world::{SYNC, World};
-use super::{Component, Counts, Outcome};
+use super::driver::Driver as _;
+use super::{Counts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -34,24 +35,19 @@ const PLAYS: [(&str, Disturbance); 7] = [
     ("the leader was lost while it sent a large state", lost_sender),
 ];
 
-/// The world of three nodes under load.
-pub struct Load;
-
-impl Component for Load {
-    fn command(&self) -> String {
-        "load".to_owned()
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let (name, play) = PLAYS[to_usize(seed) % PLAYS.len()];
+    let mut random = Seed::new(seed).stream("load", 0);
+    let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
+    if narrates {
+        println!("{name}");
     }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let (name, play) = PLAYS[to_usize(seed) % PLAYS.len()];
-        let mut random = Seed::new(seed).stream("load", 0);
-        let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
-        if narrates {
-            println!("{name}");
-        }
-        let violation = caught(|| play(&mut World::start(random, limits))).err();
-        Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
-    }
+    // An earlier run on this thread may have ended in the middle of a step.
+    _ = rivven_cluster::effort::take();
+    let violation = caught(|| play(&mut World::start(random, limits))).err();
+    Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
 }
 
 fn put(key: u64, bytes: usize) -> Request {
@@ -65,7 +61,7 @@ fn get() -> Request {
 
 impl World {
     fn applied(&self, id: NodeId) -> LogIndex {
-        self.hosts[&id].node.indexes().map(|indexes| indexes.applied).unwrap_or_default()
+        self.processes.node(id).indexes().map(|indexes| indexes.applied).unwrap_or_default()
     }
 
     fn is_served(&mut self, at: NodeId, request: Request, within: Duration) -> bool {
@@ -86,25 +82,27 @@ impl World {
 
 fn flood(world: &mut World) {
     let [leader, ..] = world.roles();
-    let standing = world.host(leader).node.standing();
+    let standing = world.processes.node(leader).standing();
     for key in 0..world.random.between(5000, 30_000) {
         world.ask(leader, if key % 2 == 0 { put(key, 50) } else { get() });
     }
     world.pass(SECOND * 2);
-    assert_eq!(world.host(leader).node.standing(), standing, "its own callers have deposed the leader");
+    assert_eq!(world.processes.node(leader).standing(), standing, "its own callers have deposed the leader");
     assert!(world.served >= 4096, "only {} callers were served", world.served);
 }
 
 fn constant_reads(world: &mut World) {
     let [leader, follower, _] = world.roles();
-    world.host(follower).is_cut_off = true;
+    world.cut_off.insert(follower);
     for key in 0..4 {
         world.write(leader, key, 10);
     }
-    let (back_at, written) = (world.now + SECOND / 10, world.applied(leader));
+    let (back_at, written) = (world.processes.now + SECOND / 10, world.applied(leader));
     while world.applied(follower) < written {
-        assert!(world.now < back_at + SECOND, "reads keep a follower from its log");
-        world.host(follower).is_cut_off = world.now < back_at;
+        assert!(world.processes.now < back_at + SECOND, "reads keep a follower from its log");
+        if world.processes.now >= back_at {
+            world.cut_off.clear();
+        }
         world.ask(leader, get());
         world.rest(1, 200);
     }
@@ -133,8 +131,8 @@ fn quiet_commit(world: &mut World) {
 
 fn busy_commits(world: &mut World) {
     let [leader, follower, _] = world.roles();
-    let (until, before) = (world.now + SECOND, world.heartbeats);
-    while world.now < until {
+    let (until, before) = (world.processes.now + SECOND, world.heartbeats);
+    while world.processes.now < until {
         world.write(leader, 0, 10);
     }
     // Twenty periodic ones for each follower, and one for the first commit.
@@ -152,15 +150,15 @@ fn pause(world: &mut World) {
         world.rest(3_000_000, 4_000_000);
         let [leader, followers @ ..] = world.roles();
         let (standing, pause) =
-            (world.host(leader).node.standing(), Duration::from_millis(world.random.between(100, 900)));
-        world.host(leader).busy_until = world.now + pause;
+            (world.processes.node(leader).standing(), Duration::from_millis(world.random.between(100, 900)));
+        world.processes.get(leader).busy_until = world.processes.now + pause;
         world.pass(pause + world.latency * 2);
         let follows =
-            |id: &NodeId| world.hosts[id].node.standing().is_some_and(|it| it.leader == Some(leader));
+            |id: &NodeId| world.processes.node(*id).standing().is_some_and(|it| it.leader == Some(leader));
         if followers.iter().all(follows) {
             world.pass(SECOND);
             assert_eq!(
-                world.host(leader).node.standing(),
+                world.processes.node(leader).standing(),
                 standing,
                 "a pause of {pause:?} has deposed a leader that had its followers"
             );
@@ -171,17 +169,17 @@ fn pause(world: &mut World) {
 /// Lets a follower miss a state of 8 to 15 MiB, and receive a part of it. Only the leader has removed these entries.
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.roles();
-    world.host(follower).is_cut_off = true;
+    world.cut_off.insert(follower);
     for key in 0..world.random.between(16, 30) {
         world.write(leader, key, 512 * 1024);
     }
     world.pass(SECOND * 2);
     world.ask(leader, Request::snapshot());
     world.pass(SECOND);
-    world.host(follower).is_cut_off = false;
+    world.cut_off.clear();
     let part = world.random.between(2 << 20, 6 << 20);
     assert!(
-        world.reaches(SECOND * 3, |world| world.hosts[&follower].node.snapshot_bytes_received() >= part),
+        world.reaches(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received() >= part),
         "no snapshot is sent"
     );
     roles
@@ -196,18 +194,18 @@ fn restart_in_transfer(world: &mut World) {
         "a follower waits long for its snapshot after a restart"
     );
     assert!(
-        world.hosts[&follower].node.state_machine() == world.hosts[&leader].node.state_machine(),
+        world.processes.node(follower).state_machine() == world.processes.node(leader).state_machine(),
         "the states differ"
     );
 }
 
 fn lost_sender(world: &mut World) {
     let [leader, follower, other] = begin_transfer(world);
-    world.host(leader).is_cut_off = true;
+    world.cut_off.insert(leader);
     world.pass(SECOND * 8);
     assert_eq!(world.applied(follower), world.applied(other), "the follower has not caught up");
     assert_eq!(
-        world.host(follower).node.snapshot_bytes_received(),
+        world.processes.node(follower).snapshot_bytes_received(),
         0,
         "a follower keeps parts that it does not need"
     );
@@ -220,7 +218,7 @@ mod tests {
     #[test]
     fn invariants_hold_under_every_disturbance() {
         for seed in 1..=14 {
-            assert_eq!(Load.play(seed, false).violation, None, "seed {seed}");
+            assert_eq!(play(seed, false).violation, None, "seed {seed}");
         }
     }
 }

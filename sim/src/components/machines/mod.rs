@@ -18,23 +18,16 @@ use rivven_cluster::rng::Seed;
 
 use self::marks::Mark;
 use self::world::World;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// The world of the replicated state.
-pub struct Machines;
-
-impl Component for Machines {
-    fn command(&self) -> String {
-        "machines".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut world = World::new(Seed::new(seed).stream("machines", 0), narrates);
-        let violation = caught(|| {
-            world.run();
-            snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);
-        });
-        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation: violation.err() }
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("machines", 0), narrates);
+    let violation = caught(|| {
+        world.run();
+        snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);
+    });
+    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation: violation.err() }
 }

@@ -22,25 +22,18 @@ use rivven_cluster::rng::Seed;
 use self::log::Log;
 use self::marks::Mark;
 use self::world::World;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
 /// Maximum number of commands of one tape.
 const COMMANDS_MAX: usize = 500;
 
-/// The world of the metadata and its controller.
-pub struct ControlPlane;
-
-impl Component for ControlPlane {
-    fn command(&self) -> String {
-        "metadata".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut world = World::new(Seed::new(seed).stream("metadata", 0), narrates);
-        let violation = caught(|| world.run()).err();
-        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("metadata", 0), narrates);
+    let violation = caught(|| world.run()).err();
+    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 /// Applies metadata commands generated from a tape. Returns the number of accepted commands.

@@ -23,45 +23,33 @@ use self::marks::Mark;
 use self::run::Run;
 use self::settings::Settings;
 use self::world::World;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
 /// Maximum number of steps that a tape decides.
 const STEPS_MAX: usize = 500;
 
-/// The world of three nodes with small limits.
-#[derive(Clone, Copy, Debug)]
-pub struct Nodes;
-
-impl Component for Nodes {
-    fn command(&self) -> String {
-        "nodes".to_owned()
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut draws = Seed::new(seed).stream("nodes", 0);
+    let _scope = settings::draw_knobs(&mut draws).enter();
+    let settings = Settings::draw(&mut draws);
+    let lies = draws.chance(1, 8);
+    if narrates {
+        println!("{settings:?}, bits flip: {lies}");
     }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut draws = Seed::new(seed).stream("nodes", 0);
-        let _scope = settings::draw_knobs(&mut draws).enter();
-        let settings = Settings::draw(&mut draws);
-        let lies = draws.chance(1, 8);
-        if narrates {
-            println!("{settings:?}, bits flip: {lies}");
+    let result = caught(|| {
+        let mut world = World::new(draws, settings, lies);
+        world.checker.narrates = narrates;
+        Run::new(&mut world).play();
+        Outcome {
+            trace: world.draws.draw(),
+            marks: world.checker.marks.including(Mark::ALL),
+            violation: None,
         }
-        let result = caught(|| {
-            let mut world = World::new(draws, settings, lies);
-            world.checker.narrates = narrates;
-            Run::new(&mut world).play();
-            Outcome {
-                trace: world.draws.draw(),
-                marks: world.checker.marks.including(Mark::ALL),
-                violation: None,
-            }
-        });
-        result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
-    }
-
-    fn covering_seeds(&self) -> u64 {
-        100
-    }
+    });
+    result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
 
 /// Runs the steps of a fuzzer's tape, and returns the number of requests that succeeded.

@@ -17,6 +17,7 @@ use super::application::{PANICKING_QUERY, VERBOSE_COMMAND};
 use super::checker::Expected;
 use super::settings::{NODES, STRANGER, id, pick};
 use super::world::World;
+use crate::components::driver::Driver as _;
 use crate::components::envelope::{self, ExportRequest};
 
 /// Maximum number of sessions that one request may end.
@@ -66,7 +67,7 @@ pub(super) fn send(world: &mut World, node: u64) {
         let has_output = request.is_export();
         world.submit(node, Sender::new(caller, None), request, expected);
         assert!(
-            !has_output || world.process(node).machine.image().is_none(),
+            !has_output || world.processes.node(node).image().is_none(),
             "an image would lose a reply or a job"
         );
     }
@@ -125,7 +126,7 @@ pub(super) fn flood_with_answers(world: &mut World, node: u64) {
 }
 
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
-    let number = world.last_request.value();
+    let number = world.processes.last_request.value();
     let key = Bytes::from(pick(&mut world.draws, &["a", "b", "c"]));
     let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
@@ -159,7 +160,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     let tag = pick(&mut world.draws, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let fits = matches!(question, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
     let questions = vec![(
-        world.last_request,
+        world.processes.last_request,
         partition,
         LeaderEpoch::new(world.draws.below(3)),
         Question::Plain(question),
@@ -225,7 +226,7 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 /// Fences or deregisters a node, which may be running.
 fn evict(world: &mut World, asked: u64) -> (Request, Expected) {
     let node = id(world.draws.between(1, NODES + 1));
-    let record = world.processes[&asked].machine.metadata().node(node);
+    let record = world.processes.node(asked).metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [
         Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
@@ -265,5 +266,5 @@ fn named(name: &str) -> Principal {
 }
 
 fn applied(world: &World, node: u64) -> LogIndex {
-    world.processes[&node].machine.indexes().map(|indexes| indexes.applied).unwrap_or_default()
+    world.processes.node(node).indexes().map(|indexes| indexes.applied).unwrap_or_default()
 }

@@ -12,6 +12,7 @@ use super::marks::Mark;
 use super::requests;
 use super::settings::{NODES, STRANGER, id, pick};
 use super::world::World;
+use crate::components::driver::Driver as _;
 
 /// Number of actions in a run.
 const ACTIONS: usize = 200;
@@ -85,7 +86,7 @@ impl Run<'_> {
             let any = self.world.draws.between(1, NODES + 1);
             let node = self.leader().filter(|_| self.world.draws.chance(1, 3)).unwrap_or(any);
             if self.world.checker.narrates {
-                println!("{} {action:?} at node {node}, outage {:?}", self.world.now, self.outage);
+                println!("{} {action:?} at node {node}, outage {:?}", self.world.processes.now, self.outage);
             }
             self.act(action, node);
             self.world.drain(node);
@@ -126,18 +127,18 @@ impl Run<'_> {
             Action::Leave => world.give(node, NodeInput::leave()),
             Action::Pause => {
                 let seconds = pick(&mut world.draws, &[3, 6, 11, 130]);
-                world.pass(Duration::from_secs(seconds));
+                world.skip(Duration::from_secs(seconds));
             }
             Action::Flood => self.flood(),
         }
     }
 
     fn leader(&self) -> Option<u64> {
-        (1..=NODES).find(|node| self.world.processes[node].machine.has_committed_in_its_term())
+        self.world.processes.leaders().first().copied()
     }
 
     fn tick(&mut self) {
-        self.world.pass(TICK);
+        self.world.skip(TICK);
         for _ in 0..HOPS_PER_TICK {
             self.hop();
         }
@@ -153,13 +154,13 @@ impl Run<'_> {
         for node in 1..=NODES {
             self.world.drain(node);
             if self.outage != Some((node, Outage::Store)) {
-                for _ in 0..self.world.process(node).tasks.len() {
+                for _ in 0..self.world.backlog(node).tasks.len() {
                     let fails = self.is_faulty(500);
                     self.world.work(node, fails);
                 }
             }
             while self.outage != Some((node, Outage::Jobs))
-                && let Some(job) = self.world.process(node).jobs.pop_back()
+                && let Some(job) = self.world.backlog(node).jobs.pop_back()
             {
                 self.run_job(node, job);
             }
@@ -174,14 +175,14 @@ impl Run<'_> {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.is_faulty(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.draws, from, message.clone()) {
-                self.world.handle(to, NodeInput::message(id(from), variant.into()));
+                self.world.processes.handle(to, NodeInput::message(id(from), variant.into()));
             }
             if self.kept.len() == KEPT_MAX {
                 self.kept.swap_remove(self.world.draw(KEPT_MAX));
             }
             self.kept.push((from, to, message.clone()));
         }
-        self.world.handle(to, NodeInput::message(id(from), message.into()));
+        self.world.processes.handle(to, NodeInput::message(id(from), message.into()));
     }
 
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
@@ -194,7 +195,7 @@ impl Run<'_> {
             job @ Job::Snapshot(_) => vec![job.run()],
         };
         for result in results {
-            self.world.handle(node, NodeInput::of_released(result, id(node)));
+            self.world.processes.handle(node, NodeInput::of_released(result, id(node)));
         }
         self.world.drain(node);
     }
@@ -219,7 +220,7 @@ impl Run<'_> {
     fn damage(&mut self, node: u64) {
         let world = &mut *self.world;
         let partition =
-            world.processes[&node].machine.metadata().all_partitions().next().map(|(partition, _)| partition);
+            world.processes.node(node).metadata().all_partitions().next().map(|(partition, _)| partition);
         if let Some(partition) = partition {
             let start = Offset::new(world.draws.below(3));
             let end = start.plus(world.draws.between(1, 9));
@@ -256,7 +257,7 @@ impl Run<'_> {
             0 => requests::flood_with_names(world, leader),
             1 => requests::flood_with_answers(world, leader),
             2 => {
-                let term = world.process(leader).machine.standing().expect("it leads").term;
+                let term = world.processes.node(leader).standing().expect("it leads").term;
                 let from = leader % NODES + 1;
                 let message = forgery::flood_of_forwards(&mut world.draws, from, term);
                 world.give(leader, NodeInput::message(id(from), message.into()));
@@ -278,7 +279,7 @@ impl Run<'_> {
     }
 
     fn check_limits(&self, node: u64) {
-        let machine = &self.world.processes[&node].machine;
+        let machine = self.world.processes.node(node);
         assert!(
             machine.health().integrity.damaged_batches <= DAMAGED_MAX,
             "node {node} remembers too much damage"
@@ -306,8 +307,8 @@ impl Run<'_> {
             }
         }
         assert!(self.reaches(Run::has_caught_up), "the nodes do not catch up with a leader");
-        let first = &self.world.processes[&1].machine;
-        for (node, process) in &self.world.processes {
+        let first = self.world.processes.node(1);
+        for (node, process) in &self.world.processes.running {
             let is_same = process.machine.state_machine().snapshot() == first.state_machine().snapshot()
                 && process.machine.metadata() == first.metadata()
                 && process.machine.policy().1 == first.policy().1;
@@ -319,8 +320,8 @@ impl Run<'_> {
 
     /// Lets time pass, and returns whether the goal is reached in time.
     fn reaches(&mut self, goal: fn(&Self) -> bool) -> bool {
-        let deadline = self.world.now + HEALING_MAX;
-        while !goal(self) && self.world.now < deadline {
+        let deadline = self.world.processes.now + HEALING_MAX;
+        while !goal(self) && self.world.processes.now < deadline {
             self.tick();
         }
         goal(self)
@@ -328,10 +329,10 @@ impl Run<'_> {
 
     fn has_caught_up(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let last = self.world.processes[&leader].machine.indexes().map(|indexes| indexes.last);
-        let mut processes = self.world.processes.values();
-        processes.all(|process| {
-            process.jobs.is_empty() && process.machine.indexes().map(|indexes| indexes.applied) == last
+        let last = self.world.processes.node(leader).indexes().map(|indexes| indexes.last);
+        (1..=NODES).all(|node| {
+            self.world.backlogs[&node].jobs.is_empty()
+                && self.world.processes.node(node).indexes().map(|indexes| indexes.applied) == last
         })
     }
 }

@@ -13,8 +13,9 @@ use rivven_cluster::session::{Proposal, Ticket};
 
 use super::checker::Expected;
 use super::settings::{NODES, id, name};
-use super::world::{World, link_to};
+use super::world::World;
 use crate::cluster::workload::admin;
+use crate::components::driver::{Driver as _, link_to};
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 96;
@@ -25,7 +26,7 @@ impl World {
         match self.draw(64) {
             0..=3 => {
                 let millis = self.draws.between(1, 60);
-                self.pass(Duration::from_millis(millis));
+                self.skip(Duration::from_millis(millis));
             }
             4..=37 => self.deliver(),
             38..=55 => {
@@ -72,7 +73,7 @@ impl World {
         let other = (node + self.draws.below(NODES - 1)) % NODES + 1;
         self.give(node, NodeInput::link(name(other), LinkState::Down { reason: "a cable".to_owned() }));
         self.give(node, NodeInput::unreachable(id(other)));
-        self.give(node, link_to(other));
+        self.give(node, link_to(id(other)));
     }
 
     /// Sends a request of a client or an operator to a node.
@@ -101,7 +102,7 @@ impl World {
             6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
             7 => Request::HandOver { to: Some(id(self.draws.below(NODES) + 1)) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
-            9 => match admin::draw_command(self.processes[&node].machine.metadata(), &mut self.draws) {
+            9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.draws) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
                 None => Request::Metadata,
             },
@@ -115,7 +116,7 @@ impl World {
     }
 
     pub(super) fn request_of_records(&mut self, node: u64) -> Request {
-        let metadata = self.processes[&node].machine.metadata();
+        let metadata = self.processes.node(node).metadata();
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };

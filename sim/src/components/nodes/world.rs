@@ -1,24 +1,24 @@
-//! The driver of three nodes, with their disks and the messages between them.
+//! Three nodes, with their disks and the messages between them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use rivven_cluster::access::Sender;
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::RequestId;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
-    Event, LinkState, NodeInput, NodeJob, NodeMachine, NodeOutput, OpaqueMessage, Peer, Request, StartError,
-    Storage, StoreTask, WriteBatch,
+    Event, NodeInput, NodeJob, NodeMachine, NodeOutput, OpaqueMessage, Peer, Request, StartError, Storage,
+    StoreTask, WriteBatch,
 };
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
-use rivven_cluster::time::{Instant, WallSeconds};
+use rivven_cluster::time::Instant;
 
 use super::application::Application;
 use super::checker::{Checker, Expected};
 use super::disk::Disk;
-use super::settings::{NODES, Settings, id, name};
+use super::settings::{NODES, Settings, id};
+use crate::components::driver::{Driver, Processes, link_to, recipient};
 use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
@@ -26,13 +26,12 @@ const WARM_UP: Duration = Duration::from_millis(350);
 
 pub(super) struct World {
     pub(super) draws: Stream,
-    pub(super) now: Instant,
-    pub(super) processes: SortedMap<u64, Process>,
+    pub(super) processes: Processes<u64, Application>,
+    pub(super) backlogs: SortedMap<u64, Backlog>,
     disks: SortedMap<u64, Disk>,
     /// Encoded messages in flight, each with its sender and its recipient.
     pub(super) wire: VecDeque<(u64, u64, Vec<u8>)>,
     starts: u64,
-    pub(super) last_request: RequestId,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) lies: bool,
     /// Whether the present input may have the wrong sender or recipient.
@@ -41,9 +40,9 @@ pub(super) struct World {
     pub(super) checker: Checker,
 }
 
-/// A node, with the work that waits for its other threads.
-pub(super) struct Process {
-    pub(super) machine: NodeMachine<Application>,
+/// The work that waits for the other threads of a node. The steps of a run decide when it is done.
+#[derive(Default)]
+pub(super) struct Backlog {
     pub(super) tasks: VecDeque<StoreTask>,
     pub(super) jobs: VecDeque<NodeJob>,
 }
@@ -53,13 +52,12 @@ impl World {
         let mut world = World {
             lies,
             draws,
-            now: Instant::ORIGIN,
-            processes: SortedMap::new(),
+            processes: Processes::new(),
+            backlogs: SortedMap::new(),
             disks: SortedMap::new(),
             wire: VecDeque::new(),
             starts: 0,
             expects_alarms: false,
-            last_request: RequestId::default(),
             settings,
             checker: Checker::new(lies),
         };
@@ -80,28 +78,30 @@ impl World {
         self.checker.forget(node);
         self.starts += 1;
         let durable = self.disk(node).recover().expect("memory does not fail");
-        let machine = NodeMachine::start(config, Seed::new(self.starts), durable, application, self.now)?;
-        self.processes.insert(node, Process { machine, tasks: VecDeque::new(), jobs: VecDeque::new() });
+        let machine =
+            NodeMachine::start(config, Seed::new(self.starts), durable, application, self.processes.now)?;
+        self.processes.start(node, machine);
+        self.backlogs.insert(node, Backlog::default());
         self.drain(node);
         Ok(())
     }
 
     /// Runs the cluster without faults.
     fn warm_up(&mut self) {
-        while self.now < Instant::ORIGIN + WARM_UP {
-            let is_busy = |process: &Process| !process.tasks.is_empty() || !process.jobs.is_empty();
+        while self.processes.now < Instant::ORIGIN + WARM_UP {
+            let is_busy = |backlog: &Backlog| !backlog.tasks.is_empty() || !backlog.jobs.is_empty();
             if let Some((from, to, bytes)) = self.wire.pop_front() {
                 self.receive(from, to, &bytes);
-            } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.processes[node])) {
+            } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.backlogs[node])) {
                 self.work(node, false);
             } else {
-                self.pass(Duration::from_millis(10));
+                self.skip(Duration::from_millis(10));
             }
         }
     }
 
-    pub(super) fn process(&mut self, node: u64) -> &mut Process {
-        self.processes.get_mut(&node).expect("every node runs")
+    pub(super) fn backlog(&mut self, node: u64) -> &mut Backlog {
+        self.backlogs.entry(node).or_default()
     }
 
     pub(super) fn draw(&mut self, bound: usize) -> usize {
@@ -114,67 +114,16 @@ impl World {
 
     /// Passes a request to a node, without draining it.
     pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
-        self.last_request = self.last_request.next();
-        self.checker.expect(node, self.last_request, expected);
-        self.handle(node, NodeInput::request(self.last_request, from, request.into()));
+        let input = self.processes.request(node, from, request);
+        self.checker.expect(node, self.processes.last_request, expected);
+        self.processes.handle(node, input);
     }
 
-    /// Passes an input to a node, without draining it.
-    pub(super) fn handle(&mut self, node: u64, input: NodeInput) {
-        let now = self.now;
-        self.process(node).machine.handle(now, input);
-    }
-
-    pub(super) fn give(&mut self, node: u64, input: NodeInput) {
-        self.handle(node, input);
-        self.drain(node);
-    }
-
-    /// Carries out the outputs of a node, and checks its invariants. A node that has halted is restarted.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    pub(super) fn drain(&mut self, node: u64) {
-        let now = self.now;
-        while let Some(output) = self.process(node).machine.poll() {
-            match output {
-                NodeOutput::Send { to, message } => {
-                    let is_recipient =
-                        |peer: &u64| to == Peer::Node(id(*peer)) || to == Peer::Address(name(*peer));
-                    self.wire.extend((1..=NODES).find(is_recipient).map(|to| (node, to, message.encode())));
-                    self.checker.check_message(node, &message.into());
-                }
-                NodeOutput::Dial(address) => {
-                    if let Some(peer) = (1..=NODES).find(|peer| address == name(*peer)) {
-                        self.process(node).machine.handle(now, link_to(peer));
-                    }
-                }
-                NodeOutput::Reply { id, reply } => self.checker.check_reply(now, node, id, reply),
-                NodeOutput::Store(task) => self.process(node).tasks.push_back(task),
-                NodeOutput::Job(job) => self.process(node).jobs.push_back(job),
-                NodeOutput::ReadWallClock => {
-                    let time = WallSeconds(0).plus(now.saturating_since(Instant::ORIGIN));
-                    self.process(node).machine.handle(now, NodeInput::wall_clock(time));
-                }
-                NodeOutput::Event(alarm @ Event::Alarm { .. }) => {
-                    assert!(self.lies || self.expects_alarms, "no message is corrupted, but: {alarm:?}");
-                }
-                NodeOutput::Event(event) => self.checker.note_event(&event),
-                NodeOutput::Stop(result) => {
-                    let may_halt = self.lies || self.disk(node).has_failed;
-                    assert!(result.is_ok() || may_halt, "node {node} halts without a fault: {result:?}");
-                    return self.restart(node);
-                }
-                _ => {}
-            }
-        }
-        self.process(node).machine.assert_invariants();
-    }
-
-    pub(super) fn pass(&mut self, time: Duration) {
-        let now = self.now + time;
-        self.now = now;
+    /// Moves the clock in one jump, and then gives each node a turn.
+    pub(super) fn skip(&mut self, time: Duration) {
+        self.processes.now = self.processes.now + time;
         for node in 1..=NODES {
-            self.process(node).machine.handle_timeout(now);
-            self.drain(node);
+            self.turn(node);
         }
     }
 
@@ -188,9 +137,9 @@ impl World {
     /// Completes the next task of a node's store, or else its next job.
     pub(super) fn work(&mut self, node: u64, fails: bool) {
         self.disk(node).is_failing = fails;
-        let result = match self.process(node).tasks.pop_front() {
-            Some(task) => Some(task.run(self.disk(node))),
-            None => self.process(node).jobs.pop_front().map(NodeJob::run),
+        let result = match self.backlog(node).tasks.pop_front() {
+            Some(task) => Some(self.run_task(node, task)),
+            None => self.backlog(node).jobs.pop_front().map(NodeJob::run),
         };
         self.disk(node).is_failing = false;
         assert!(
@@ -205,7 +154,7 @@ impl World {
     /// Ends the process, and starts another one on its disk. The write in progress may be there or not.
     pub(super) fn restart(&mut self, node: u64) {
         let is_there = self.draw(2) == 0;
-        if let Some(task) = self.process(node).tasks.pop_front().filter(|_| is_there) {
+        if let Some(task) = self.backlog(node).tasks.pop_front().filter(|_| is_there) {
             drop(task.run(self.disk(node)));
         }
         if let Err(error) = self.boot(node) {
@@ -220,6 +169,54 @@ impl World {
     }
 }
 
-pub(super) fn link_to(node: u64) -> NodeInput {
-    NodeInput::link(name(node), LinkState::Up { node: id(node) })
+impl Driver for World {
+    type Host = u64;
+    type Machine = Application;
+
+    fn processes(&mut self) -> &mut Processes<u64, Application> {
+        &mut self.processes
+    }
+
+    /// Checks the invariants of a node after its last output.
+    fn poll(&mut self, node: u64) -> Option<NodeOutput> {
+        let machine = &mut self.processes.get(node).machine;
+        let output = machine.poll();
+        if output.is_none() {
+            machine.assert_invariants();
+        }
+        output
+    }
+
+    /// Restarts a node that has halted.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
+    fn carry_out(&mut self, node: u64, output: NodeOutput) {
+        match output {
+            NodeOutput::Send { to, message } => {
+                self.wire.extend(recipient(&to).map(|to| (node, to.value(), message.encode())));
+                self.checker.check_message(node, &message.into());
+            }
+            NodeOutput::Dial(name) => {
+                if let Some(peer) = recipient(&Peer::Address(name)) {
+                    self.processes.handle(node, link_to(peer));
+                }
+            }
+            NodeOutput::Reply { id, reply } => self.checker.check_reply(self.processes.now, node, id, reply),
+            NodeOutput::Store(task) => self.backlog(node).tasks.push_back(task),
+            NodeOutput::Job(job) => self.backlog(node).jobs.push_back(job),
+            NodeOutput::Event(alarm @ Event::Alarm { .. }) => {
+                assert!(self.lies || self.expects_alarms, "no message is corrupted, but: {alarm:?}");
+            }
+            NodeOutput::Event(event) => self.checker.note_event(&event),
+            NodeOutput::Stop(result) => {
+                let may_halt = self.lies || self.disk(node).has_failed;
+                assert!(result.is_ok() || may_halt, "node {node} halts without a fault: {result:?}");
+                self.restart(node);
+            }
+            _ => {}
+        }
+    }
+
+    fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
+        task.run(self.disk(node))
+    }
 }

@@ -7,34 +7,27 @@ mod planner;
 
 use rivven_cluster::rng::Seed;
 
-use super::{Component, Counts, Outcome};
+use super::{Counts, Outcome};
 use crate::kit::runtime::panics::caught;
 
-/// The world of the placement algorithms.
-pub struct Placements;
-
-impl Component for Placements {
-    fn command(&self) -> String {
-        "placement".to_owned()
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut draws = Seed::new(seed).stream("placement", 0);
+    let mut nodes = planner::nodes(&mut draws);
+    let mut placements = planner::placements(&mut draws);
+    planner::vary(&mut draws, &mut nodes, &mut placements);
+    if narrates {
+        println!("plan {placements:?}\non {nodes:?}");
     }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut draws = Seed::new(seed).stream("placement", 0);
-        let mut nodes = planner::nodes(&mut draws);
-        let mut placements = planner::placements(&mut draws);
-        planner::vary(&mut draws, &mut nodes, &mut placements);
-        if narrates {
-            println!("plan {placements:?}\non {nodes:?}");
-        }
-        let mut marks = Counts::default();
-        let result = caught(|| {
-            let changes = planner::check(&nodes, placements.clone());
-            marks.add("a plan changed a partition", u64::from(changes > 0));
-            planner::check_rejection(&mut draws, nodes, placements);
-            marks.add("a key changed its owner", hashing::run(&mut draws, narrates));
-        });
-        Outcome { trace: 0, marks, violation: result.err() }
-    }
+    let mut marks = Counts::default();
+    let result = caught(|| {
+        let changes = planner::check(&nodes, placements.clone());
+        marks.add("a plan changed a partition", u64::from(changes > 0));
+        planner::check_rejection(&mut draws, nodes, placements);
+        marks.add("a key changed its owner", hashing::run(&mut draws, narrates));
+    });
+    Outcome { trace: 0, marks, violation: result.err() }
 }
 
 /// Plans the placement of nodes and partitions generated from a tape. Returns the number of partitions that change.

@@ -21,28 +21,21 @@ use rivven_cluster::rng::Seed;
 use self::group::Group;
 use self::marks::Mark;
 use self::settings::Settings;
-use super::{Component, Outcome};
+use super::Outcome;
 use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::panics::caught;
 
 /// Number of steps of a seed, and maximum number of steps that a tape decides.
 const STEPS: usize = 2000;
 
-/// The world of one Raft group.
-pub struct Consensus;
-
-impl Component for Consensus {
-    fn command(&self) -> String {
-        "raft".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        caught(|| play(seed, narrates))
-            .unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    caught(|| run(seed, narrates))
+        .unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
 
-fn play(seed: u64, narrates: bool) -> Outcome {
+fn run(seed: u64, narrates: bool) -> Outcome {
     let mut draws = Seed::new(seed).stream("raft", 0);
     memberships::check_changes(&mut draws);
     let settings = Settings::draw(&mut draws);

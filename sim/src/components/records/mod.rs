@@ -33,7 +33,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 use self::log::{Log, RETENTION_SECONDS, RETRIES_WITHIN};
-use super::{Component, Counts, Outcome};
+use super::{Counts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
@@ -54,19 +54,12 @@ marks! {
     Evicted "a partition evicted its oldest producer",
 }
 
-/// The world of the replicas of one node.
-pub struct Records;
-
-impl Component for Records {
-    fn command(&self) -> String {
-        "records".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        let mut world = World::new(Seed::new(seed).stream("records", 0), narrates);
-        let violation = caught(|| world.run()).err();
-        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
-    }
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("records", 0), narrates);
+    let violation = caught(|| world.run()).err();
+    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 struct World {

@@ -27,32 +27,11 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
 use self::world::World;
-use super::Component;
 pub use super::{Counts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 /// Maximum number of steps that the bytes of a fuzzer decide.
 const TAPE_STEPS_MAX: u64 = 2000;
-
-/// The world of one partition.
-pub struct Replicas {
-    /// Number of steps with faults, after which the partition must recover.
-    pub steps: u64,
-}
-
-impl Component for Replicas {
-    fn command(&self) -> String {
-        format!("replicas --steps {}", self.steps)
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        play(seed, self.steps, narrates)
-    }
-
-    fn covering_seeds(&self) -> u64 {
-        1_000_000_u64.div_ceil(self.steps.max(1))
-    }
-}
 
 /// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
 #[must_use]

@@ -12,8 +12,4 @@ marks! {
     Kept "the batch in progress was there after the end",
     Lost "the batch in progress was gone after the end",
     FailedSyncs "a sync failed",
-    StartedWithDamage "a start continued with damaged records",
-    Rejected "a start rejected a damaged store",
-    Repaired "damaged records were repaired",
-    Replaced "a full read passed the gap of a damaged segment",
 }

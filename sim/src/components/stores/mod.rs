@@ -11,51 +11,32 @@
 //! ```
 //!
 //! After a process ends, the next one must recover every acknowledged batch, and the batch in progress either
-//! completely or not at all. One seed in eight tests redb instead, which has one thread, and another one lets records decay.
+//! completely or not at all. One seed in eight tests redb instead, which has one thread.
+//! The world [`damage`](super::damage) lets records decay.
 //!
 //! [turns]: crate::kit::runtime::turns
 
-mod decay;
 mod folder;
 mod marks;
 mod process;
 
 use rivven_cluster::rng::Seed;
 
-use self::decay::Decay;
 use self::marks::Mark;
 use self::process::Processes;
+use super::Counts;
 pub use super::Outcome;
-use super::{Component, Counts};
 use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
 use crate::kit::runtime::panics::caught;
 
-/// One seed in this many plays redb, and another one decay.
+/// One seed in this many plays redb.
 const ONE_IN: u64 = 8;
-
-/// The world of one store, in which several processes use one disk, one after the other.
-pub struct Stores;
-
-impl Component for Stores {
-    fn command(&self) -> String {
-        "stores".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        play(seed, narrates)
-    }
-}
 
 /// Runs one seed, and prints what happens if `narrates` is set.
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     if seed.is_multiple_of(ONE_IN) {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
         return Outcome { trace: 0, marks: Counts::default(), violation };
-    }
-    if seed % ONE_IN == 1 {
-        let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0), narrates);
-        let violation = caught(|| decay.run()).and_then(|result| result).err();
-        return Outcome { trace: 0, marks: decay.marks, violation };
     }
     let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
     let violation = caught(|| processes.run()).and_then(|result| result).err();
@@ -69,7 +50,7 @@ mod tests {
     #[test]
     fn runs_are_deterministic() {
         for seed in 1..=10 {
-            assert_eq!(Stores.play(seed, false), Stores.play(seed, false));
+            assert_eq!(play(seed, false), play(seed, false));
         }
     }
 }

@@ -24,7 +24,6 @@ use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 use super::theory::is_whole;
 use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
 use super::{fleet, solo};
-use crate::components::Component;
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
@@ -37,23 +36,10 @@ const PEACE_MAX: Duration = Duration::from_secs(150);
 /// Maximum number of faults that a tape decides.
 const TAPE_FAULTS_MAX: usize = 10;
 
-/// The world of a few members under random faults.
-pub struct Chaos;
-
-impl Component for Chaos {
-    fn command(&self) -> String {
-        "swim".to_owned()
-    }
-
-    fn play(&self, seed: u64, narrates: bool) -> Outcome {
-        NARRATES.set(narrates);
-        play(seed)
-    }
-}
-
 /// Runs one seed.
 #[must_use]
-pub fn play(seed: u64) -> Outcome {
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    NARRATES.set(narrates);
     let mut trace = 0;
     let violation = contain(|| match seed % 8 {
         0 => part(seed, &mut trace),

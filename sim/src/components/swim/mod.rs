@@ -5,7 +5,7 @@
 //! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
 //! `solo` gives one member drawn settings, invalid messages and floods.
 //!
-//! `rivven-sim swim` has two modes:
+//! `rivven-sim component swim` has two modes:
 //!
 //! - `--members N` measures load, failure detection, dissemination, joining, merging and churn, and compares the
 //!   results with theory. `--long` adds hours of simulated packet loss and the experiment from the Lifeguard paper.

@@ -78,6 +78,8 @@ pub struct NetworkFaults {
     calm_delay: core::ops::Range<u64>,
     nodes: u64,
     copies_for_clients: bool,
+    /// A host at another site, and the additional delay of its messages in microseconds.
+    distant: Option<(Host, u64)>,
     active: Vec<Window>,
 }
 
@@ -89,6 +91,7 @@ impl NetworkFaults {
             calm_delay,
             nodes,
             copies_for_clients: true,
+            distant: None,
             active: Vec::new(),
         }
     }
@@ -97,6 +100,13 @@ impl NetworkFaults {
     #[must_use]
     pub fn without_copies_for_clients(mut self) -> NetworkFaults {
         self.copies_for_clients = false;
+        self
+    }
+
+    /// Delays each message from or to one host by this many more microseconds.
+    #[must_use]
+    pub fn with_distant(mut self, host: Host, micros: u64) -> NetworkFaults {
+        self.distant = Some((host, micros));
         self
     }
 
@@ -126,7 +136,9 @@ impl NetworkFaults {
     pub fn fate(&mut self, from: Host, to: Host, length: usize, now: u64, effects: &mut Effects) -> Fate {
         let path = from.0 * 100 + to.0;
         let calm = self.calm_delay.clone();
-        let delay = self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
+        let distance =
+            self.distant.filter(|(host, _)| (from == *host) != (to == *host)).map_or(0, |(_, micros)| micros);
+        let delay = distance + self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
         let (mut overtakes, mut again, mut damage, mut misdelivered_to) = (false, None, None, None);
         let (mut late, mut dropped) = (0, None);
         for window in &self.active {

@@ -5,7 +5,7 @@
 
 use core::time::Duration;
 
-use rivven_cluster::primitives::saturating_u64;
+use rivven_cluster::primitives::{saturating_u64, to_usize};
 
 use crate::kit::faults::Window;
 
@@ -47,65 +47,84 @@ pub fn shrink_any<S: Shrink, V>(
     runs_max: u64,
     fails: &dyn Fn(&S) -> Option<(V, Duration)>,
 ) -> Shrunk<S, V> {
-    let best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
-    let mut search = Search { fails, best, runs_max };
-    search.end_at_the_violation();
-    search.drop_faults();
-    search.reduce();
-    search.shorten_windows();
-    search.drop_faults();
-    search.best
+    let fail = |scenarios: &[S]| scenarios.iter().map(fails).collect();
+    Shrinker { runs_max, jobs: 1, fail: &fail, keep: &|_| true }.shrink(scenario, violation)
 }
 
-struct Search<'a, S, V> {
-    fails: &'a dyn Fn(&S) -> Option<(V, Duration)>,
-    best: Shrunk<S, V>,
-    runs_max: u64,
+/// The violation of a run and its simulated time, if the run has failed.
+type Failure<V> = Option<(V, Duration)>;
+
+/// The means of a search.
+pub(crate) struct Shrinker<'a, S, V> {
+    pub(crate) runs_max: u64,
+    /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on it.
+    pub(crate) jobs: usize,
+    /// Runs scenarios.
+    pub(crate) fail: &'a dyn Fn(&[S]) -> Vec<Failure<V>>,
+    /// Receives the smallest scenario so far, and returns whether to continue.
+    pub(crate) keep: &'a dyn Fn(&Shrunk<S, V>) -> bool,
 }
 
-impl<S: Shrink, V> Search<'_, S, V> {
-    /// Keeps a scenario as the best if it breaks the same rule. Returns whether it does.
-    fn try_scenario(&mut self, scenario: S) -> bool {
-        if self.best.runs >= self.runs_max || scenario == self.best.scenario || !scenario.is_within_budget() {
-            return false;
+impl<S: Shrink, V> Shrinker<'_, S, V> {
+    pub(crate) fn shrink(mut self, scenario: &S, violation: V) -> Shrunk<S, V> {
+        let mut best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
+        if (self.keep)(&best) {
+            self.end_at_the_violation(&mut best);
+            self.drop_faults(&mut best);
+            self.repeat(&mut best, S::REDUCTIONS.len(), &|scenario, place| S::REDUCTIONS[place](scenario));
+            let faults = best.scenario.faults().len();
+            self.repeat(&mut best, faults, &halved);
+            self.drop_faults(&mut best);
         }
-        self.best.runs += 1;
-        let Some((violation, _)) = (self.fails)(&scenario) else { return false };
-        self.best.scenario = scenario;
-        self.best.violation = violation;
-        true
+        best
+    }
+
+    /// Makes the first candidate the best one that breaks the same rule, and returns its place among them.
+    fn try_first(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
+        let is_new = |scenario: &S| *scenario != best.scenario && scenario.is_within_budget();
+        let candidates =
+            candidates.into_iter().enumerate().filter_map(|(place, it)| Some((place, it.filter(is_new)?)));
+        let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
+        let (places, scenarios): (Vec<usize>, Vec<S>) = candidates.take(runs_left).unzip();
+        let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.fail);
+        for ((place, scenario), failure) in places.into_iter().zip(&scenarios).zip(failures) {
+            best.runs += 1;
+            let Some((violation, _)) = failure else { continue };
+            best.scenario = scenario.clone();
+            best.violation = violation;
+            if !(self.keep)(best) {
+                self.runs_max = 0;
+            }
+            return Some(place);
+        }
+        None
     }
 
     /// Removes the faults that begin after the violation, because they cannot have caused it.
-    fn end_at_the_violation(&mut self) {
-        self.best.runs += 1;
-        let Some((_, simulated)) = (self.fails)(&self.best.scenario) else { return };
+    fn end_at_the_violation(&mut self, best: &mut Shrunk<S, V>) {
+        best.runs += 1;
+        let Some((_, simulated)) = (self.fail)(core::slice::from_ref(&best.scenario)).remove(0) else {
+            return;
+        };
         let now = saturating_u64(simulated.as_millis());
-        let mut shorter = self.best.scenario.clone();
+        let mut shorter = best.scenario.clone();
         shorter.faults_mut().retain(|window| window.begins <= now);
-        self.try_scenario(shorter);
+        self.try_first(best, vec![Some(shorter)]);
     }
 
     /// Removes smaller and smaller groups of faults, until no single fault can be removed (delta debugging).
-    fn drop_faults(&mut self) {
-        let mut none = self.best.scenario.clone();
-        none.faults_mut().clear();
-        if self.try_scenario(none) {
-            return;
-        }
-        let mut parts = 2;
-        while self.best.runs < self.runs_max {
-            let count = self.best.scenario.faults().len();
-            if count == 0 {
-                return;
-            }
+    fn drop_faults(&mut self, best: &mut Shrunk<S, V>) {
+        let mut parts = 1;
+        while best.runs < self.runs_max && !best.scenario.faults().is_empty() {
+            let count = best.scenario.faults().len();
             let size = count.div_ceil(parts);
-            let dropped = (0..count).step_by(size).any(|start| {
-                let mut smaller = self.best.scenario.clone();
+            let without = |start: usize| {
+                let mut smaller = best.scenario.clone();
                 smaller.faults_mut().drain(start..(start + size).min(count));
-                self.try_scenario(smaller)
-            });
-            if dropped {
+                Some(smaller)
+            };
+            let candidates = (0..count).step_by(size).map(without).collect();
+            if self.try_first(best, candidates).is_some() {
                 parts = parts.saturating_sub(1).max(2);
             } else if size == 1 {
                 return;
@@ -115,28 +134,22 @@ impl<S: Shrink, V> Search<'_, S, V> {
         }
     }
 
-    fn reduce(&mut self) {
-        for reduction in S::REDUCTIONS {
-            while let Some(smaller) = reduction(&self.best.scenario) {
-                if !self.try_scenario(smaller) {
-                    break;
-                }
-            }
+    /// Applies each of `count` changes in turn, for as long as the rule is still broken.
+    fn repeat(&mut self, best: &mut Shrunk<S, V>, count: usize, change: &dyn Fn(&S, usize) -> Option<S>) {
+        let mut first = 0;
+        loop {
+            let candidates = (first..count).map(|place| change(&best.scenario, place)).collect();
+            let Some(skipped) = self.try_first(best, candidates) else { return };
+            first += skipped;
         }
     }
+}
 
-    /// Halves the duration of each fault, as long as the rule is still broken.
-    fn shorten_windows(&mut self) {
-        for place in 0..self.best.scenario.faults().len() {
-            loop {
-                let mut shorter = self.best.scenario.clone();
-                let Some(window) = shorter.faults_mut().get_mut(place) else { break };
-                let half = (window.ends - window.begins) / 2;
-                window.ends = window.begins + half;
-                if half < WINDOW_MIN || !self.try_scenario(shorter) {
-                    break;
-                }
-            }
-        }
-    }
+/// Returns the scenario in which one fault lasts half as long.
+fn halved<S: Shrink>(scenario: &S, place: usize) -> Option<S> {
+    let mut shorter = scenario.clone();
+    let window = shorter.faults_mut().get_mut(place)?;
+    let half = (window.ends - window.begins) / 2;
+    window.ends = window.begins + half;
+    (half >= WINDOW_MIN).then_some(shorter)
 }

@@ -1,7 +1,7 @@
 //! The client as a subject of the laws, and a law of its own: no command is executed twice, and none is called rejected that may
 //! have been executed.
 
-use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
+use rivven_cluster::client::{ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
 use rivven_cluster::node::{Rejection, Reply};
 use rivven_cluster::session::Proposal;
 
@@ -81,41 +81,5 @@ impl Subject for ClientMachine {
         Some(ClientInput::Answered { id: *id, attempt: *attempt, outcome: Ok(reply) })
     }
 
-    fn is_slow(_answer: &ClientInput) -> bool {
-        true
-    }
-
     fn assert_invariants(&self) {}
-}
-
-proptest! {
-    #[test]
-    fn command_is_retried_only_if_it_was_certainly_not_applied(
-        seed: u64,
-        outcomes in prop::collection::vec(any_outcome(), 1..12),
-    ) {
-        let (mut client, mut now, mut may_be_executed) = (client(seed), at(0), false);
-        let request = Request::Propose(Proposal::Command(Bytes::from("a")));
-        client.handle(now, ClientInput::Ask { id: 1, request, until: at(60_000) });
-        let mut outcomes = outcomes.into_iter();
-        loop {
-            match client.poll() {
-                Some(ClientOutput::Send { id, attempt, .. }) => {
-                    prop_assert!(!may_be_executed, "it could be executed twice");
-                    let Some(outcome) = outcomes.next() else { break };
-                    may_be_executed = matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
-                    client.handle(now, ClientInput::Answered { id, attempt, outcome });
-                }
-                Some(ClientOutput::Done { result, .. }) => {
-                    let is_unknown = matches!(result, Err(ClientError::Unknown(_)));
-                    prop_assert_eq!(is_unknown, may_be_executed, "{:?}", result);
-                    break;
-                }
-                None => {
-                    now = client.deadline().expect("the request has not ended");
-                    client.handle_timeout(now);
-                }
-            }
-        }
-    }
 }

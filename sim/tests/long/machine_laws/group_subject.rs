@@ -155,10 +155,6 @@ impl Subject for Member {
         is_request.then(|| Event::Serve(output.clone()))
     }
 
-    fn is_slow(_answer: &Event) -> bool {
-        true
-    }
-
     fn assert_invariants(&self) {
         let is_started = |number| self.started.iter().any(|(started, _)| *started == number);
         assert!(self.group.partitions().all(is_started), "the member reads every partition that it owns");

@@ -55,7 +55,9 @@ trait Subject: Machine<Input: Clone + Debug, Output: Debug + PartialEq> + Sized 
     /// Returns the input with which a correct driver answers an output.
     fn answer(output: &Self::Output) -> Option<Self::Input>;
     /// Checks whether an answer comes from the disk, which may take some time.
-    fn is_slow(answer: &Self::Input) -> bool;
+    fn is_slow(_answer: &Self::Input) -> bool {
+        true
+    }
     fn assert_invariants(&self);
 }
 
@@ -191,7 +193,7 @@ macro_rules! laws {
 laws!(raft_machine, Raft);
 laws!(formation_machine, Formation);
 laws!(whole_node, Node<KeyValue>);
-laws!(formed_node, Formed);
+laws!(more_nodes, Node<KeyValue>);
 laws!(swim_machine, Swim);
 laws!(client_machine, rivven_cluster::client::ClientMachine);
 laws!(group_machine, group_subject::Member);
@@ -373,10 +375,6 @@ impl Subject for Formation {
         matches!(output, formation::Output::Record(_)).then_some(formation::Input::Recorded)
     }
 
-    fn is_slow(_answer: &formation::Input) -> bool {
-        true
-    }
-
     fn assert_invariants(&self) {
         Formation::assert_invariants(self);
     }
@@ -503,8 +501,10 @@ fn written(output: &node::Output) -> Option<node::Input> {
 }
 
 impl Subject for Node<KeyValue> {
+    /// With an odd seed, its cluster has formed, so that Raft messages reach its Raft state machine.
     fn start(seed: u64) -> Node<KeyValue> {
-        crate::support::start_node(1, 3, seed, Durable::default(), Instant::ORIGIN)
+        let durable = if seed % 2 == 1 { crate::support::formed(3) } else { Durable::default() };
+        crate::support::start_node(1, 3, seed, durable, Instant::ORIGIN)
     }
 
     fn any_input() -> BoxedStrategy<node::Input> {
@@ -513,60 +513,10 @@ impl Subject for Node<KeyValue> {
 
     fn answer(output: &node::Output) -> Option<node::Input> {
         written(output)
-    }
-
-    fn is_slow(_answer: &node::Input) -> bool {
-        true
     }
 
     fn assert_invariants(&self) {
         Node::assert_invariants(self);
-    }
-}
-
-/// A node whose cluster has formed, so that Raft messages reach its Raft state machine.
-struct Formed(Node<KeyValue>);
-
-impl Machine for Formed {
-    type Input = node::Input;
-    type Output = node::Output;
-
-    fn handle(&mut self, now: Instant, input: node::Input) {
-        self.0.handle(now, input);
-    }
-
-    fn handle_timeout(&mut self, now: Instant) {
-        self.0.handle_timeout(now);
-    }
-
-    fn poll(&mut self) -> Option<node::Output> {
-        self.0.poll()
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        self.0.deadline()
-    }
-}
-
-impl Subject for Formed {
-    fn start(seed: u64) -> Formed {
-        Formed(crate::support::start_node(1, 3, seed, crate::support::formed(3), Instant::ORIGIN))
-    }
-
-    fn any_input() -> BoxedStrategy<node::Input> {
-        any_node_input()
-    }
-
-    fn answer(output: &node::Output) -> Option<node::Input> {
-        written(output)
-    }
-
-    fn is_slow(_answer: &node::Input) -> bool {
-        true
-    }
-
-    fn assert_invariants(&self) {
-        self.0.assert_invariants();
     }
 }
 
@@ -592,5 +542,5 @@ fn unfit_follower_keeps_its_leader_until_its_timeout() {
     };
     // The early timeout falls into the last tick before the election timeout.
     let steps = [append, wait(7), Step::Due, wait(567), Step::Due, Step::Early(723)];
-    laws_hold::<Formed>(3_542_191_358_806_936_137, &steps);
+    laws_hold::<Node<KeyValue>>(3_542_191_358_806_936_137, &steps);
 }

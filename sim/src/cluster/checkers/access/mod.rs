@@ -40,7 +40,7 @@ pub struct Permissions {
     claims: SortedMap<LogIndex, Vec<PendingRequest>>,
     nodes: SortedMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
-    is_blind: bool,
+    pub(super) is_blind: bool,
 }
 
 #[derive(Clone, Default)]

@@ -250,11 +250,12 @@ impl Records {
         self.now = Some(now).filter(|_| !self.are_clocks_uneven);
     }
 
-    /// Stops judging ages: a node's monotonic clock has jumped or drifted.
-    pub fn clocks_are_uneven(&mut self) {
+    /// Stops judging ages: a node's monotonic clock has jumped or drifted. Returns whether there are records.
+    pub fn clocks_are_uneven(&mut self) -> bool {
         self.are_clocks_uneven = true;
         self.now = None;
         self.founded.clear();
+        !self.committed.is_empty()
     }
 
     /// Records that a process of `node` started with this durable state.
@@ -641,9 +642,10 @@ impl Records {
         self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
-    /// Returns an exemption for each partition whose baseline may have moved.
+    /// Returns an exemption for each partition whose baseline may have moved, and each replica that has lost its disk.
     pub fn exemptions(&self) -> Vec<Exemption> {
-        self.unclean.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost).collect()
+        let lost = self.unclean.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost);
+        lost.chain(self.ever_lost.iter().map(|_| Exemption::UncheckedCopy)).collect()
     }
 
     /// Checks whether a partition may have lost committed records, as the manual allows.

@@ -10,10 +10,13 @@ use crate::cluster::checkers::coordination::{Coordination, Observation};
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::linearizability::{linearizable, linearizable_around};
 use crate::cluster::checkers::oracle::Oracle;
-use crate::cluster::observe::coverage::Mark;
-use crate::cluster::scenario::shape::Shape;
+use crate::cluster::observe::coverage::Coverage;
+use crate::cluster::scenario::Scenario;
 use crate::kit::linearizability::Undecided;
 use crate::kit::rule::Rule;
+
+/// One run in this many also searches for a linearization of each register.
+const SAMPLE: u64 = 8;
 
 impl Checkers {
     /// Records what a client of the coordination workload has learned.
@@ -34,19 +37,14 @@ impl Checkers {
         }
     }
 
-    /// Returns the rare branches that the coordination workload has reached, and how often.
-    pub fn coordination_marks(&self) -> Vec<(Mark, u64)> {
-        self.coordination.as_ref().map(|coordination| coordination.marks().to_vec()).unwrap_or_default()
-    }
-
-    /// Checks the history of the clients after the run. `is_sampled` also runs the expensive search for a
+    /// Checks the history of the clients after the run. For some seeds, it also runs the expensive search for a
     /// linearization. Returns [`Undecided`] if that search gave up.
     pub fn finish<A: Application>(
         &mut self,
         app: &A,
-        shape: &Shape,
+        Scenario { seed, shape, .. }: &Scenario,
         history: &History,
-        is_sampled: bool,
+        marks: &mut Coverage,
     ) -> Result<(), Undecided> {
         let done = history.counts().done;
         self.count_all(Rule::Acknowledged, done);
@@ -57,13 +55,23 @@ impl Checkers {
         self.judge_claims();
         self.count_at_end();
         self.note(self.records.judge_unwritten());
-        let verdicts = self.coordination.as_ref().map(|it| it.judge(&self.with_awaited_state(shape)));
+        let mut is_excused = |lifetime, at| {
+            let is_distorted = self.clocks.distort(lifetime, at);
+            if is_distorted {
+                self.tally.exempt(Exemption::UnevenClocks);
+            }
+            is_distorted
+        };
+        let verdicts = self.coordination.as_ref().map(|it| it.judge(shape, &mut is_excused));
         for verdict in verdicts.into_iter().flatten() {
             self.note(verdict);
         }
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
         self.note(self.groups.judge_revocations(changes, &self.records));
-        if !is_sampled {
+        for (mark, count) in self.coordination.iter().flat_map(Coordination::marks) {
+            marks.note_all(mark, count);
+        }
+        if !seed.is_multiple_of(SAMPLE) {
             return Ok(());
         }
         let verdict = match self.lost_at.map(|at| saturating_u64(at.as_nanos())) {
@@ -85,6 +93,9 @@ impl Checkers {
             }
             Some(None) => self.exempt(Exemption::IncompleteLog),
             None => {}
+        }
+        if self.access.is_blind {
+            self.exempt(Exemption::IncompleteLog);
         }
         for exemption in self.records.exemptions() {
             self.exempt(exemption);

@@ -112,8 +112,8 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
-        if let Some(time) = self.cluster_time.as_mut().filter(|_| self.latest_leader.1 == node) {
-            time.forget_after(durable.hard_state.term);
+        if self.latest_leader.1 == node {
+            self.cluster_time.forget_after(durable.hard_state.term);
         }
         self.conservation.started(node);
         self.access.started(node);
@@ -122,12 +122,8 @@ impl Checkers {
         self.machines.started(node);
         self.compaction.started(node);
         self.links.started(node);
-        if let Some(time) = &mut self.cluster_time {
-            time.started(node);
-        }
-        if let Some(votes) = &mut self.votes {
-            votes.started(node, durable.standing.cluster().is_some(), self.now);
-        }
+        self.cluster_time.started(node);
+        self.votes.started(node, durable.standing.cluster().is_some(), self.now);
         self.read_indexes.started(node);
         self.readiness.started(node);
         let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);

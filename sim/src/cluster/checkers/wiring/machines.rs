@@ -8,10 +8,10 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::StateMachine;
 
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
-use crate::cluster::checkers::Checkers;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::resources::Resources;
 use crate::cluster::checkers::state_machine_safety::{Describe, StateMachineSafety};
+use crate::cluster::checkers::{Checkers, Exemption};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -153,7 +153,9 @@ impl Checkers {
 
     /// Checks what a node has found in its database when it started.
     pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
-        if self.has_reported_divergence.is_none() && !self.has_forgiven && !self.clusters.is_elsewhere(node) {
+        if self.has_reported_divergence.is_some() {
+            self.exempt(Exemption::UncheckedCopy);
+        } else if !self.has_forgiven && !self.clusters.is_elsewhere(node) {
             let verdict = self.databases.check(app, node, found);
             self.judge(Rule::Database, verdict);
         }

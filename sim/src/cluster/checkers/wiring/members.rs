@@ -7,7 +7,6 @@ use rivven_cluster::node::Durable;
 use rivven_cluster::raft::Membership;
 
 use crate::cluster::checkers::Checkers;
-use crate::cluster::checkers::cluster_time::ClusterTime;
 use crate::cluster::checkers::controller::Controller;
 use crate::cluster::checkers::election_safety::ElectionSafety;
 use crate::cluster::checkers::exemptions::Exemption;
@@ -114,7 +113,7 @@ impl Checkers {
         self.links.has_lost_nodes = true;
         self.after_loss.continues_above(self.last);
         self.groups.continues_alone();
-        self.cluster_time = self.cluster_time.as_ref().map(ClusterTime::emptied);
+        self.cluster_time = self.cluster_time.emptied();
         self.read_indexes = Default::default();
         self.readiness = Default::default();
         self.commit = Default::default();

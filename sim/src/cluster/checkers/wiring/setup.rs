@@ -14,10 +14,11 @@ use crate::cluster::checkers::disruption::Disruption;
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::features::Features;
 use crate::cluster::checkers::machines::Machines;
-use crate::cluster::checkers::promises::Promises;
+use crate::cluster::checkers::recovery::Recovery;
 use crate::cluster::checkers::service::Service;
 use crate::cluster::checkers::state_machine_safety::StateMachineSafety;
 use crate::cluster::checkers::steps::Steps;
+use crate::cluster::checkers::uneven_clocks::UnevenClocks;
 use crate::cluster::checkers::{Checkers, model};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{LEASE_DRIFT_MAX, Shape};
@@ -39,7 +40,9 @@ impl Checkers {
         }
         let mut checkers = Checkers::new(shape.founders(), ignored);
         checkers.promise = promise_of(shape);
-        checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
+        checkers.clocks = UnevenClocks::of(scenario);
+        checkers.has_read_leases = shape.lease_reads;
+        checkers.recovery = Recovery::of(shape);
         checkers.records.retries_within = shape.retries_within();
         checkers.model = (!shape.is_crowded()).then(|| model::Model::new(shape.program, BIRTH.index));
         checkers.service = Service::of(scenario);
@@ -48,14 +51,16 @@ impl Checkers {
         }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
+        if shape.upgrade_at == 0 && !checkers.features.judges_first_level() {
+            checkers.exempt(Exemption::EarlyFault);
+        }
         let limits = shape.limits();
         checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
         checkers.machines = Machines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
-        checkers.cluster_time =
-            scenario.has_even_clocks().then(|| ClusterTime::new(Duration::from_millis(shape.election_min)));
+        checkers.cluster_time = ClusterTime::new(Duration::from_millis(shape.election_min));
         if app.coordinates() && shape.uses_transactions() {
-            checkers.coordination = Some(Coordination::new(scenario.has_even_clocks()));
+            checkers.coordination = Some(Coordination::new());
         }
         for window in &scenario.faults {
             if let Fault::Forgery { node } = window.fault {
@@ -73,9 +78,7 @@ impl Checkers {
         let mut checkers = Checkers {
             commands: StateMachineSafety::without_tickets(),
             promise: promise_of(shape),
-            votes: Some(Promises::default()),
             disruption: Disruption::new(shape),
-            cluster_time: Some(ClusterTime::default()),
             ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
         };
         checkers.records.has_equal_values = true;

@@ -5,7 +5,7 @@ use rivven_cluster::partition::metadata::Delta;
 use rivven_cluster::raft::{Content, Entry, Indexes, Role, SoftState};
 use rivven_cluster::swim::Swim;
 
-use crate::cluster::checkers::{Checkers, read_leases};
+use crate::cluster::checkers::{Checkers, Exemption, read_leases};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -29,9 +29,7 @@ impl Checkers {
             }
             self.health.is_in_touch(node, self.now);
             self.controller.leads(standing.term, indexes);
-            if let Some(time) = &mut self.cluster_time {
-                time.leads(standing.term, indexes.last, self.now);
-            }
+            self.cluster_time.leads(standing.term, indexes.last, self.now);
         }
     }
 
@@ -73,11 +71,10 @@ impl Checkers {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);
             }
-            let verdict = self
-                .cluster_time
-                .as_mut()
-                .map(|time| time.committed(at, self.copies.content(at), self.copies.feature_level()));
-            self.note(verdict.unwrap_or(Ok(())));
+            let is_distorted = self.clocks.distort(self.now - self.cluster_time.last_appended(), self.now);
+            let verdict =
+                self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
+            self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);
             self.note(self.features.committed(
                 self.copies.content(at),
                 (self.copies.feature_level(), self.copies.version()),

@@ -28,9 +28,12 @@ impl Checkers {
         }
     }
 
-    /// Records that the monotonic clock of a node jumps or drifts. Ages can no longer be judged.
+    /// Records that the monotonic clock of a node jumps or drifts. Nodes check their wall clocks against it, so the
+    /// ages of records can no longer be judged.
     pub fn clocks_are_uneven(&mut self) {
-        self.records.clocks_are_uneven();
+        if self.records.clocks_are_uneven() {
+            self.exempt(Exemption::RecordAges);
+        }
     }
 
     /// Records that the wall clock of `node` becomes wrong or right again.
@@ -103,17 +106,12 @@ impl Checkers {
             self.health.is_in_touch(node, self.now);
             self.read_leases.hears(node, message, self.now);
             self.disruption.hears(node, from, message);
-            if let Some(votes) = &mut self.votes {
-                votes.hears(node, message, self.now);
-            }
-            if let Some(time) = &mut self.cluster_time {
-                time.hears(node, message, self.now);
-            }
-        } else if matches!(message, Message::ReadIndexAt { .. })
+            self.votes.hears(node, message, self.now);
+            self.cluster_time.hears(node, message, self.now);
+        } else if matches!(message, Message::ReadIndexAt { index: Some(_), .. })
             && message.is_probe()
             && from != self.latest_leader.1
         {
-            self.exempt(Exemption::DeposedLeader);
             self.readiness.misled(node, self.now);
         }
     }
@@ -206,11 +204,7 @@ impl Checkers {
                 self.broken(Rule::OneCluster, format!("node {node} of the latest generation stops: {stop}"));
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
-            Event::Halted { .. }
-                if self.latest_leader.1 == node && self.service.leader_halts(node, self.now) =>
-            {
-                self.exempt(Exemption::LateHalt)
-            }
+            Event::Halted { .. } if self.latest_leader.1 == node => self.leader_halts(node),
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
                 self.features.joined(node);

@@ -88,7 +88,8 @@ impl Caller {
         if *error == ClientError::SessionExpired {
             self.session = None;
         }
-        matches!(error, ClientError::Unknown(_))
+        // The session may have expired between a lost reply and the retry.
+        matches!(error, ClientError::Unknown(_) | ClientError::SessionExpired)
     }
 
     /// Returns the result of a call that must fail without an operator certificate, and is permitted with one.

@@ -165,7 +165,9 @@ async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
             let node = node_id(1);
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
-                actor.claim(When::EARLIER, node, |node, state| Some(!state.members.contains(*node)));
+                actor.claim(When::EARLIER, node, |node, state| {
+                    Some(!state.members.contains(*node) && !state.members.suspended().contains_key(node))
+                });
                 return None;
             }
             ("revoking a node", PolicyError::Member(node), result)

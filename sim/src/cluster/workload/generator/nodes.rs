@@ -12,7 +12,8 @@ use rivven_cluster::primitives::to_usize;
 use tokio::time::timeout;
 
 use super::caller::{Caller, Made};
-use crate::cluster::checkers::{Needs, State, When};
+use crate::cluster::checkers::{Exemption, Needs, State, When};
+use crate::cluster::workload::stage::WorkloadEvent;
 
 pub(super) async fn call(caller: &Caller) -> Made {
     let Caller { actor, client, .. } = caller;
@@ -78,6 +79,7 @@ async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
             // A node without room, or without a readable state, never completes it.
             let taken =
                 timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
+            let taken = taken.inspect_err(|_| actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot)));
             let index = caller.privileged(taken.ok()?)?;
             actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
         }

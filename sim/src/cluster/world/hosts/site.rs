@@ -53,8 +53,7 @@ impl Site {
         trace: Arc<Mutex<Trace>>,
         lookup: fn(u64) -> IpAddr,
     ) -> Site {
-        let (low, high) = shape.message_micros;
-        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
+        let network_faults = shape.network(seed.child("weather", 0));
         let (network_faults, node_faults) = (Arc::new(Mutex::new(network_faults)), Arc::default());
         let wires = NetworkState::new(
             Arc::clone(&network_faults),

@@ -54,10 +54,12 @@ impl<A: Application> World<A> {
     /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
     pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
         let database = &self.hosts[super::place(node)].disk.database;
-        // Without room for two states, a node deletes the old one.
-        let is_promised = database.keeps_state && !self.app.has_hoarders();
-        if !is_promised || durable.snapshot.is_none() || !damaged_nodes(&self.scenario.faults).is_empty() {
+        if !database.keeps_state || durable.snapshot.is_none() {
             return;
+        }
+        // Without room for two states, a node deletes the old one.
+        if self.app.has_hoarders() || !damaged_nodes(&self.scenario.faults).is_empty() {
+            return self.checkers.exempt(Exemption::UncheckedCopy);
         }
         let mut copy = DatabaseDisk::default();
         copy.replace(database.image());
@@ -103,7 +105,12 @@ impl<A: Application> World<A> {
             }
         }
         if self.scenario.shape.link_kbits > 0 {
-            self.checkers.quorum_awaits_state(&self.scenario.shape, fetched, self.now / MILLISECOND);
+            self.phases.await_state(
+                self.stage.planned(),
+                fetched,
+                self.now / MILLISECOND,
+                &mut self.checkers,
+            );
         }
     }
 

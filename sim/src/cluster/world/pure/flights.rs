@@ -17,6 +17,9 @@ const RING_BYTES: usize = 16 * 1024;
 /// Key of the random stream for the pauses between two replays.
 const PAUSES: u64 = 99;
 
+/// Keys of the built-in clients, and the padding of their values.
+const SECRETS: [&str; 3] = ["own 1", "shared 0", "------------"];
+
 impl<A: Application> World<A> {
     /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
     pub(super) fn replay_flights(&mut self) {
@@ -29,6 +32,12 @@ impl<A: Application> World<A> {
         for tape in self.take_tapes(|| Ring::new(RING_BYTES, payloads, Key::draw(&mut seed.stream("key", 0))))
         {
             let file: Vec<u8> = tape.into_chunks().flatten().collect();
+            let has = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
+            if let Some(secret) =
+                SECRETS.into_iter().find(|secret| payloads == Payloads::Hashed && has(secret))
+            {
+                self.checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {secret}"));
+            }
             let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
             if played.as_ref().is_ok_and(|played| played.is_same()) {
                 reachable!(self.marks, FlightReplayed);

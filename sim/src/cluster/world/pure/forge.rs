@@ -68,7 +68,9 @@ impl<A: Application> World<A> {
         let pause = choices.between(2, 20);
         let is_deaf =
             self.host(victim).process.as_ref().and_then(Process::node).is_some_and(|node| node.lacks_state());
-        if victim != forger && self.host(victim).waiting.is_none() && !is_deaf {
+        if is_deaf {
+            self.checkers.exempt(Exemption::ForgeryDropped);
+        } else if victim != forger && self.host(victim).waiting.is_none() {
             let before = self.refused_and_stalled(victim);
             let intake = self.intake(victim);
             let raft_before = self.raft_state(victim);
@@ -78,8 +80,8 @@ impl<A: Application> World<A> {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
                 self.checkers.count(Rule::Lies);
-            } else if let Some(lie) = told.filter(|_| after == before) {
-                if intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before {
+            } else if let Some(lie) = told {
+                if after != before || (intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before) {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
                     self.checkers.broken(

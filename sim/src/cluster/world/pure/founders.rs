@@ -35,6 +35,16 @@ impl<A: Application> World<A> {
         self.checkers.input(1, &Input::Written(id));
     }
 
+    /// Empties the data folder of each founder that keeps the cluster from forming.
+    pub(super) fn help_to_form(&mut self) {
+        for node in self.checkers.stuck_founders(&self.scenario.shape, self.now / MILLISECOND) {
+            self.end_process(node, Cut::Killed);
+            self.host(node).disk.empty();
+            self.checkers.disk_emptied(node);
+            self.start_soon(node);
+        }
+    }
+
     /// Takes the disk of the founder: at once if it had a founding record, and otherwise when all members can warn it.
     pub(super) fn wipe_founder(&mut self, place: usize, node: u64, window: &Window) {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {

@@ -6,7 +6,6 @@ use rivven_cluster::state_machine::StateMachine;
 
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::app::Application;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::disk::DatabaseImage;
@@ -101,43 +100,6 @@ impl<M: StateMachine> Host<M> {
             segments_per_snapshot: 0,
             old_database: DatabaseImage::default(),
         }
-    }
-
-    pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Host<M>> {
-        let process = match &self.process {
-            Some(_) if self.is_impostor => return None,
-            Some(process) => Some(process.fork(app, is_watched)?),
-            None => None,
-        };
-        Some(Host {
-            process,
-            started: self.started,
-            features: self.features,
-            disk: self.disk.fork()?,
-            clock: self.clock,
-            wall_ahead: self.wall_ahead,
-            is_off: self.is_off,
-            is_impostor: self.is_impostor,
-            is_superseded: self.is_superseded,
-            has_decayed_at_rest: self.has_decayed_at_rest,
-            is_batching: self.is_batching,
-            waiting: self.waiting.clone(),
-            is_paused: self.is_paused,
-            works_until: self.works_until,
-            looked_at: self.looked_at,
-            has_news: self.has_news,
-            judged_at: self.judged_at,
-            pending_crash: self.pending_crash,
-            is_exposed: self.is_exposed,
-            faults_at_write: self.faults_at_write,
-            has_failed: self.has_failed,
-            slow: self.slow,
-            drifting: self.drifting,
-            images: self.images.clone(),
-            compacted_in: self.compacted_in,
-            segments_per_snapshot: self.segments_per_snapshot,
-            old_database: self.old_database.clone(),
-        })
     }
 
     /// Returns the addresses at which the process wants to be connected to `peer`.

@@ -59,19 +59,6 @@ impl<S: StateMachine> Interface<S> {
         Interface::Node(Box::new(node))
     }
 
-    /// Returns the same interface in front of a copy of the node.
-    pub(super) fn with_node(&self, node: Node<S>) -> Interface<S> {
-        match self {
-            Interface::Machine(driven) => Interface::Machine(Box::new(Driven {
-                machine: driven.machine.with_node(node),
-                snapshot_job: None,
-                sender: driven.sender,
-                stop: driven.stop.clone(),
-            })),
-            Interface::Node(_) => Interface::Node(Box::new(node)),
-        }
-    }
-
     pub(super) fn node(&self) -> &Node<S> {
         match self {
             Interface::Machine(driven) => &driven.machine,

@@ -10,8 +10,8 @@ use super::event::Event;
 use super::process::{Process, Start};
 use super::{World, link_key};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::Rule;
 use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
@@ -66,8 +66,7 @@ impl<A: Application> World<A> {
             Ok(machine) => machine,
             Err(error) => return self.cannot_open_database(node, &error),
         };
-        let found = Contents::of(&machine)
-            .filter(|_| self.is_watched && !self.host(node).disk.database.may_be_foreign);
+        let found = Contents::of(&machine).filter(|_| !self.host(node).disk.database.may_be_foreign);
         let host = self.host(node);
         host.clock.restart(now);
         host.features = features;
@@ -145,21 +144,20 @@ impl<A: Application> World<A> {
         self.note_misdirection(node, disk_faults);
         let durable =
             opened.map_err(|error| self.disk_refuses(node, disk_faults, &error.to_string())).ok()?;
-        if durable.logs.iter().next().is_none() {
+        if durable.logs.iter().next().is_none() && self.host(node).wall_ahead != 0 {
             // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
             self.host(node).wall_ahead = 0;
+            self.checkers.exempt(Exemption::ClockAtFirstRecord);
         }
-        if self.is_watched {
-            let had_forgiven = self.checkers.has_forgiven();
-            if has_forgotten(&durable) {
-                self.checkers.starts_after_quarantine(id);
-                reachable!(self.marks, StoreSetAside);
-            } else {
-                self.checkers.started(id, &durable);
-            }
-            if self.checkers.has_forgiven() && !had_forgiven {
-                reachable!(self.marks, RolledBack);
-            }
+        let had_forgiven = self.checkers.has_forgiven();
+        if has_forgotten(&durable) {
+            self.checkers.starts_after_quarantine(id);
+            reachable!(self.marks, StoreSetAside);
+        } else {
+            self.checkers.started(id, &durable);
+        }
+        if self.checkers.has_forgiven() && !had_forgiven {
+            reachable!(self.marks, RolledBack);
         }
         Some(durable)
     }

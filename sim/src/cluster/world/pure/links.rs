@@ -193,10 +193,11 @@ impl Link {
 
     /// Returns the lane in which a parcel waits.
     ///
-    /// Without exchanges, no window limits the reads of consumers. QUIC carries them on other streams than the acknowledgments
-    /// for producers, so a backlog of reads can delay an acknowledgment, but cannot block it.
+    /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
+    /// of reads can delay an acknowledgment, but cannot block it.
     fn lane_for(&self, carried: &LinkMessage) -> Lane {
-        if matches!(carried, LinkMessage::Reply(_, Reply::Told(Ok(Answer::Produced { .. }))))
+        if let LinkMessage::Reply(_, reply) = carried
+            && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
             && let Some(records) = self.lanes.get(&Lane::Records)
             && records.iter().map(|(takes, _)| *takes).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
         {

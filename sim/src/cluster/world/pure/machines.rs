@@ -54,8 +54,8 @@ impl<A: Application> World<A> {
                 let import = Command::Put { key: "imported".into(), value: "before the start".into() };
                 machine.apply_in(&Context::default(), &import.encode());
             }
-            let machine = Recorded::new(machine, self.is_watched).recording_changes(self.is_on_disk);
-            machine.hiding_size(self.scenario.seed.is_multiple_of(3))
+            let machine = Recorded::new(machine, true).recording_changes(self.is_on_disk);
+            machine.with_default_methods(self.scenario.shape.has_default_methods)
         };
         machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
         Ok(machine)

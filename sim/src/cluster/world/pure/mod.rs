@@ -124,7 +124,7 @@ fn link_key(node: u64, peer: u64) -> u64 {
 
 /// A cluster with its clients and faults, at one point of simulated time.
 ///
-/// Use it to step through a run, or to fork one. For a whole run, [`run`] compiles much faster.
+/// Use it to step through a run. For a whole run, [`run`] compiles much faster.
 pub struct World<A: Application> {
     scenario: Scenario,
     /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.
@@ -175,8 +175,6 @@ pub struct World<A: Application> {
     restarts: u64,
     /// Number of commands of the backlog that were proposed.
     flooded: u64,
-    /// Whether the checkers, the trace and the coverage marks are on.
-    is_watched: bool,
     is_over: bool,
     /// Whether the application keeps its state on disk.
     is_on_disk: bool,
@@ -190,9 +188,8 @@ impl<A: Application> World<A> {
         scenario.shape.offloads |= is_on_disk;
         let seed = scenario.root();
         let shape = &scenario.shape;
-        let (low, high) = shape.message_micros;
-        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
-        let gossip_faults = NetworkFaults::new(seed.child("gossip weather", 0), shape.nodes, low..high);
+        let network_faults = shape.network(seed.child("weather", 0));
+        let gossip_faults = shape.network(seed.child("gossip weather", 0));
         let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
         let mut checkers = Checkers::of(&scenario, &app, options.ignored);
         if options.release.is_some() {
@@ -233,7 +230,6 @@ impl<A: Application> World<A> {
             elections: 0,
             restarts: 0,
             flooded: 0,
-            is_watched: true,
             is_on_disk,
             is_over: false,
             undecided: false,
@@ -245,79 +241,18 @@ impl<A: Application> World<A> {
         world
     }
 
-    /// Switches the checkers, the trace and the coverage marks off, to measure the speed of the world without them.
-    #[must_use]
-    pub fn unwatched(mut self) -> World<A> {
-        self.is_watched = false;
-        self.trace = Trace::off();
-        self
-    }
-
-    /// Returns an equal world that continues independently. Returns `None` if the disks use a production store or if
-    /// programs run, which cannot be copied, or if a node has just halted.
-    #[must_use]
-    pub fn fork(&self) -> Option<World<A>> {
-        if self.programs.is_some() || self.is_on_disk {
-            return None;
-        }
-        let _knobs = self.knobs.enter();
-        let hosts: Option<Vec<_>> =
-            self.hosts.iter().map(|host| host.fork(&self.app, self.is_watched)).collect();
-        Some(World {
-            hosts: hosts?,
-            release: self.release.clone(),
-            scenario: self.scenario.clone(),
-            app: self.app.clone(),
-            roster: self.roster.clone(),
-            knobs: self.knobs,
-            is_on_disk: self.is_on_disk,
-            phases: self.phases,
-            programs: None,
-            stage: self.stage.clone(),
-            connected: self.connected.clone(),
-            links: self.links.clone(),
-            ailment: self.ailment,
-            aims: self.aims.clone(),
-            elected_at: self.elected_at,
-            seed: self.seed,
-            now: self.now,
-            queue: self.queue.clone(),
-            network_faults: self.network_faults.clone(),
-            gossip_faults: self.gossip_faults.clone(),
-            choices: self.choices.clone(),
-            clients: self.clients.clone(),
-            arrivals: self.arrivals.clone(),
-            checkers: self.checkers.clone(),
-            history: self.history.clone(),
-            trace: self.trace.fork(),
-            effects: self.effects.clone(),
-            marks: self.marks.clone(),
-            asked: self.asked.clone(),
-            names: self.names,
-            cloned: self.cloned,
-            backups: self.backups.clone(),
-            events: self.events,
-            elections: self.elections,
-            restarts: self.restarts,
-            flooded: self.flooded,
-            is_watched: self.is_watched,
-            is_over: self.is_over,
-            undecided: self.undecided,
-        })
-    }
-
     /// Replaces every running node by a copy that is decoded from its encoded image. The copy must behave the same,
     /// down to each record of the trace. Returns the total length of the images in bytes.
     pub fn write_nodes_down(&mut self) -> usize {
         let _knobs = self.knobs.enter();
         let processes =
             self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
-        processes.map(|process| process.write_down(&self.app, self.is_watched)).sum()
+        processes.map(|process| process.write_down(&self.app)).sum()
     }
 
     /// Returns what was recorded of each running node since the last call. Starts to record the other nodes in a
     /// `new` ring.
-    pub fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
+    fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
         let processes =
             self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());

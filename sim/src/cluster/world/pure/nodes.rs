@@ -45,10 +45,8 @@ impl<A: Application> World<A> {
         let (at, host) = (self.now, &mut self.hosts[place(node)]);
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
-        if self.is_watched {
-            self.checkers.input(self.roster.id(node), &input);
-            self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input: &input });
-        }
+        self.checkers.input(self.roster.id(node), &input);
+        self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input: &input });
         process.handle(now, input);
     }
 
@@ -96,10 +94,8 @@ impl<A: Application> World<A> {
         let effort = process.take_effort();
         self.plan_execution(node);
         self.charge(node, effort);
-        if self.is_watched {
-            self.draw(node);
-            self.judge_step(node, outputs);
-        }
+        self.draw(node);
+        self.judge_step(node, outputs);
         self.settle(node);
     }
 
@@ -132,12 +128,10 @@ impl<A: Application> World<A> {
     }
 
     fn observe(&mut self, node: u64, output: &Output) {
-        if self.is_watched {
-            self.host(node).has_news |= concerns_partitions(output);
-            self.checkers.output(self.roster.id(node), output);
-            self.marks.observe(node, output);
-            self.trace.record(self.now, &Record::Output { node, output });
-        }
+        self.host(node).has_news |= concerns_partitions(output);
+        self.checkers.output(self.roster.id(node), output);
+        self.marks.observe(node, output);
+        self.trace.record(self.now, &Record::Output { node, output });
     }
 
     fn act(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
@@ -190,14 +184,12 @@ impl<A: Application> World<A> {
     fn note_election(&mut self, node: u64, term: Term) {
         self.elections += 1;
         self.elected_at = self.now;
-        if self.is_watched {
-            let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
-                let process = host.process.as_ref()?;
-                Some((self.roster.id(holder), process.node()?.read_lease(host.clock.local(self.now))?))
-            };
-            let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
-            self.checkers.elected(self.roster.id(node), term, &leases);
-        }
+        let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
+            let process = host.process.as_ref()?;
+            Some((self.roster.id(holder), process.node()?.read_lease(host.clock.local(self.now))?))
+        };
+        let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
+        self.checkers.elected(self.roster.id(node), term, &leases);
     }
 
     /// Sets the timer for the next deadline of a node, unless it has halted or left.

@@ -12,7 +12,7 @@ use super::World;
 use super::event::Event;
 use super::gossip::WALL;
 use crate::cluster::app::Application;
-use crate::cluster::checkers::{Exemption, Rule};
+use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::world::identities::{node_id, owner};
@@ -132,8 +132,8 @@ impl<A: Application> World<A> {
                 let binary = (&self.app, self.installed_release(*node));
                 match self.hosts[super::place(*node)].disk.back_up_as(binary, &owner(*node)) {
                     Some(Ok(copy)) => _ = self.backups.insert(place, copy),
-                    Some(Err(error)) => self.is_refused(*node, &error),
-                    None => {}
+                    Some(Err(error)) => self.checkers.cannot_operate(*node, &error),
+                    None => self.checkers.exempt(Exemption::SurvivorLacksState),
                 }
                 self.start_soon(*node);
             }
@@ -175,13 +175,8 @@ impl<A: Application> World<A> {
         host.waiting = None;
     }
 
-    fn start_soon(&mut self, node: u64) {
+    pub(super) fn start_soon(&mut self, node: u64) {
         self.start_within(node, 10, 300);
-    }
-
-    fn is_refused(&mut self, node: u64, error: &BackupError) {
-        let what = format!("an operator can do nothing with the sound disk of node {node}: {error}");
-        self.checkers.broken(Rule::Invariant, what);
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
@@ -199,7 +194,7 @@ impl<A: Application> World<A> {
                 self.checkers.continues_alone(node, &held, &durable);
                 self.start_soon(node);
             }
-            Err(error) => self.is_refused(node, &error),
+            Err(error) => self.checkers.cannot_operate(node, &error),
         }
     }
 
@@ -223,7 +218,7 @@ impl<A: Application> World<A> {
         } else {
             self.checkers.suspect(node);
             if let Err(error) = self.host(node).disk.set_aside() {
-                self.is_refused(node, &error.into());
+                self.checkers.cannot_operate(node, &error.into());
             }
         }
         self.effects.count(window.id, window.fault.kind());

@@ -12,13 +12,11 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::phases::INTERVAL;
 use crate::kit::runtime::MILLISECOND;
 
-/// One run in this many also searches for a linearization of each register.
-const SAMPLE: u64 = 8;
-
 impl<A: Application> World<A> {
     /// Ends the present quiet phase if its work is done. Looks again later if not.
     pub(super) fn end_phase(&mut self) {
         self.watch_awaited_state();
+        self.help_to_form();
         let (now, shape) = (self.now / MILLISECOND, &mut self.scenario.shape);
         if now >= shape.work_until {
             return;
@@ -29,7 +27,7 @@ impl<A: Application> World<A> {
             self.wake_clients();
             return self.check();
         }
-        if shape.quorum_until != planned {
+        if shape.quorum_until < planned {
             self.heal_minority(planned);
         }
         self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Phase);
@@ -50,9 +48,11 @@ impl<A: Application> World<A> {
     pub(super) fn check(&mut self) {
         self.watch_awaited_state();
         let (now, shape) = (self.now / MILLISECOND, &self.scenario.shape);
+        if now < shape.work_until {
+            return self.queue.push(shape.work_until * MILLISECOND, Event::Check);
+        }
         let is_idle = self.clients.iter().all(Client::is_idle);
-        let can_end = if self.is_watched { self.has_settled(is_idle) } else { is_idle || now >= shape.ends };
-        if can_end {
+        if self.has_settled(is_idle) {
             self.finish();
         } else {
             self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Check);
@@ -85,17 +85,10 @@ impl<A: Application> World<A> {
 
     fn finish(&mut self) {
         self.is_over = true;
-        if !self.is_watched {
-            return;
-        }
         self.compare_states();
         self.measure_logs();
-        let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
-        let (shape, history) = (&self.scenario.shape, &self.history);
-        self.undecided = self.checkers.finish(&self.app, shape, history, is_sampled).is_err();
-        for (mark, count) in self.checkers.coordination_marks() {
-            self.marks.note_all(mark, count);
-        }
+        self.undecided =
+            self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.marks).is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.marks.note_all(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
     }

@@ -5,6 +5,7 @@ use super::aim::Aim;
 use super::event::Event;
 use super::process::Process;
 use crate::cluster::app::Application;
+use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::stored::InterruptedWrite;
@@ -201,6 +202,8 @@ impl<A: Application> World<A> {
             self.end_process(node, Cut::Killed);
             self.host(node).is_impostor = true;
             self.start(node);
+        } else {
+            self.checkers.exempt(Exemption::WrongProgramSnapshot);
         }
     }
 

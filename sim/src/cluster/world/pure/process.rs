@@ -128,42 +128,13 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    /// Returns an equal process. Returns `None` if its node has halted, or runs an earlier release.
-    pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
-        let Program::Present(interface) = &self.program else { return None };
-        let node = interface.node();
-        let machine = same_machine(node, app.machine_of(self.release), is_watched)?;
-        let node = restore(node.image()?, machine);
-        Some(Process {
-            release: self.release,
-            effort: self.effort,
-            number: self.number,
-            program: Program::Present(interface.with_node(node)),
-            ring: None,
-            requests: self.requests.clone(),
-            claims: self.claims.clone(),
-            announced: self.announced,
-            is_offloaded: self.is_offloaded,
-            is_executing: self.is_executing,
-            leaves_by: self.leaves_by,
-            tidies_at: self.tidies_at,
-            last_request: self.last_request,
-            asked: self.asked.clone(),
-            last_call: self.last_call,
-            dials: self.dials.clone(),
-            links: self.links.clone(),
-            timer_at: self.timer_at,
-            is_writing: self.is_writing,
-        })
-    }
-
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted. Returns the length
     /// of the image in bytes.
-    pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A, is_watched: bool) -> usize {
+    pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
         let Program::Present(interface) = &mut self.program else { return 0 };
         let node = interface.node_mut();
         let Some(image) = node.image() else { return 0 };
-        let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
+        let Some(machine) = same_machine(node, app.machine_of(self.release)) else { return 0 };
         let written = encode_image(&image);
         *node = restore(decode_image(&written), machine);
         let again = node.image().expect("a restored node has nothing to say");
@@ -428,10 +399,10 @@ impl<M: StateMachine> Process<M> {
 }
 
 /// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
-fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Option<Recorded<M>> {
+fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M) -> Option<Recorded<M>> {
     let is_in_memory = node.state_machine().stored().is_none();
-    let mut machine = (is_in_memory && new.rules() == node.state_machine().rules())
-        .then(|| Recorded::new(new, is_watched))?;
+    let mut machine =
+        (is_in_memory && new.rules() == node.state_machine().rules()).then(|| Recorded::new(new, true))?;
     let state = node.state_machine().snapshot();
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");

@@ -11,6 +11,7 @@ use super::event::{Attempt, Event};
 use super::links::LinkMessage;
 use super::{World, client_key};
 use crate::cluster::app::Application;
+use crate::cluster::checkers::Exemption;
 use crate::kit::faults::Transition;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
@@ -111,6 +112,9 @@ impl<A: Application> World<A> {
     pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
         // The operator has taken lost nodes out of the clients' reach.
         let is_listed = !self.roster.has_returned(node);
+        if !is_listed {
+            self.checkers.exempt(Exemption::LostNodesUnreachable);
+        }
         let Some(process) = self.hosts[super::place(node)].process.as_mut().filter(|_| is_listed) else {
             let delay = self.pause(client_key(attempt.client), 1, 100);
             let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
@@ -139,7 +143,7 @@ impl<A: Application> World<A> {
         let key = self.roster.id(node);
         let Some(process) = &mut self.hosts[super::place(node)].process else { return };
         let Some(attempt) = process.requests.remove(&id) else { return };
-        for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
+        for answer in process.claims.of_reply(id, &reply) {
             self.checkers.told(key, answer);
         }
         self.answer(attempt, reply);

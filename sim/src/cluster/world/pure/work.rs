@@ -35,9 +35,7 @@ const REQUESTS: u64 = 1 << 59;
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
     pub(super) fn charge(&mut self, node: u64, effort: u64) {
-        if self.is_watched {
-            self.checkers.works(self.roster.id(node), effort);
-        }
+        self.checkers.works(self.roster.id(node), effort);
         let unit = saturating_u64(effort::UNIT.as_nanos());
         let mut cost = Some(effort.saturating_mul(unit)).filter(|cost| *cost >= SHORT).unwrap_or_default();
         let most = self.scenario.shape.stall_micros;

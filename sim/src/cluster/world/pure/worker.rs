@@ -166,15 +166,11 @@ impl<A: Application> World<A> {
         let worker = &mut self.clients[place].worker;
         let Some(PendingCall { call, .. }) = worker.under_way.take() else { return };
         let ticket = worker.ticket;
-        let told = match &outcome {
-            Outcome::Done { answer, .. } => {
-                self.app.told(&mut worker.memory, &call, answer);
-                "done"
-            }
-            Outcome::Failed { .. } => "failed",
-            Outcome::Unknown => "unknown",
-        };
-        let record = Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: told };
+        if let Outcome::Done { answer, .. } = &outcome {
+            self.app.told(&mut worker.memory, &call, answer);
+        }
+        let record =
+            Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         self.trace.record(now, &record);
         let (least, most) = self.scenario.shape.think;
         let (least, most) = if worker.is_reader() { (least / 4, most / 4 + 1) } else { (least, most) };

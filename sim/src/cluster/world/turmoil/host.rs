@@ -20,7 +20,7 @@ use super::shared::{Installation, Shared, host_name};
 use super::witness::Witness;
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::databases::Contents;
-use crate::cluster::checkers::{Checkers, Rule};
+use crate::cluster::checkers::{Checkers, Exemption, Rule};
 use crate::cluster::observe::recording::Recording;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
@@ -220,10 +220,13 @@ fn open_machine<A: Application>(
     }
     let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
     // The survivor of a forced recovery has yet to repeat its calls.
-    if let Some(found) = Contents::of(&machine).filter(|_| !checkers.has_gone_on_alone()) {
-        checkers.found_database(&shared.app, node, &found);
+    match Contents::of(&machine) {
+        Some(_) if checkers.has_gone_on_alone() => checkers.exempt(Exemption::UncheckedCopy),
+        Some(found) => checkers.found_database(&shared.app, node, &found),
+        None => {}
     }
     let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
+    let machine = machine.with_default_methods(shared.site.shape.has_default_methods);
     machine.update(|condition| condition.is_offloaded = shared.site.shape.offloads);
     Ok(machine)
 }

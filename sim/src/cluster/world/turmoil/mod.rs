@@ -15,4 +15,4 @@ mod shared;
 mod witness;
 mod worker;
 
-pub use self::run::{run, run_with_tick};
+pub use self::run::run;

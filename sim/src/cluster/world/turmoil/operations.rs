@@ -8,15 +8,11 @@ use turmoil::Sim;
 use super::run::Run;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
-use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::world::hosts::clock::WALL;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
-
-/// Time after the last fault in which a cluster should have formed, in milliseconds.
-const FORMING_TIME: u64 = 5000;
 
 impl<A> Run<A>
 where
@@ -24,23 +20,14 @@ where
     A::Machine: Send,
     A::Memory: Send,
 {
-    /// Helps a cluster that cannot form because the disk of a founder was damaged before: empties the data folder of
-    /// that founder, as its refusal advises.
+    /// Empties the data folder of each founder that keeps the cluster from forming.
     pub(super) fn help_to_form(&mut self, sim: &mut Sim<'_>) {
-        let is_late = self.now >= self.scenario.shape.faults_until + FORMING_TIME;
-        if !is_late || core::mem::replace(&mut self.operation.has_checked, true) {
-            return;
-        }
-        if lock(&self.shared.site.checkers).is_formed() {
-            return;
-        }
-        for node in 1..=self.scenario.shape.founders() {
-            if lock(&self.shared.site.checkers).has_set_aside(node) {
-                self.crash(sim, node, Cut::Killed);
-                lock(&self.hardware(node).disk).empty();
-                lock(&self.shared.site.checkers).disk_emptied(node);
-                self.return_soon(node);
-            }
+        let founders = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
+        for node in founders {
+            self.crash(sim, node, Cut::Killed);
+            lock(&self.hardware(node).disk).empty();
+            lock(&self.shared.site.checkers).disk_emptied(node);
+            self.return_soon(node);
         }
     }
 
@@ -56,8 +43,8 @@ where
                 let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
                 match copy {
                     Some(Ok(copy)) => self.operation.backup = Some(copy),
-                    Some(Err(error)) => self.is_refused(*node, &error),
-                    None => {}
+                    Some(Err(error)) => lock(&self.shared.site.checkers).cannot_operate(*node, &error),
+                    None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
                 }
                 self.return_soon(*node);
             }
@@ -130,7 +117,7 @@ where
             lock(&self.shared.site.checkers).suspect(node);
             let set_aside = lock(&self.hardware(node).disk).set_aside();
             if let Err(error) = set_aside {
-                self.is_refused(node, &error.into());
+                lock(&self.shared.site.checkers).cannot_operate(node, &error.into());
             }
         } else {
             lock(&self.hardware(node).disk).empty();
@@ -160,11 +147,6 @@ where
         }
     }
 
-    fn is_refused(&self, node: u64, error: &BackupError) {
-        let what = format!("an operator can do nothing with the sound disk of node {node}: {error}");
-        lock(&self.shared.site.checkers).broken(Rule::Invariant, what);
-    }
-
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
         let read = held.and_then(|held| {
@@ -178,7 +160,7 @@ where
                 lock(&self.shared.site.checkers).continues_alone(node, &held, &durable);
                 self.return_soon(node);
             }
-            Err(error) => self.is_refused(node, &error),
+            Err(error) => lock(&self.shared.site.checkers).cannot_operate(node, &error),
         }
     }
 }

@@ -30,7 +30,7 @@ where
             &self.shared.stage,
             &mut lock(&self.shared.site.checkers),
         );
-        if shape.quorum_until != planned {
+        if shape.quorum_until < planned {
             self.heal_minority(planned);
         }
     }

@@ -36,19 +36,12 @@ use crate::reachable;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
 const PATIENCE: u64 = 200;
-/// One run in this many also searches for a linearization of each register.
-const SAMPLE: u64 = 8;
 
 /// Runs a scenario with a tick of one millisecond.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
-    run_with_tick(scenario, options, report, Duration::from_millis(1));
-}
-
-/// Runs a scenario with a tick of any length. A longer tick is faster but less exact.
-pub fn run_with_tick(scenario: &Scenario, options: Options, report: &mut Report, tick: Duration) {
     let _knobs = scenario.shape.knobs().enter();
     let mut run = Run::prepare(scenario, DefaultApp::new(&scenario.shape), options);
-    run.play(tick);
+    run.play();
     run.report(report);
 }
 
@@ -74,8 +67,6 @@ pub(super) struct Operation {
     pub(super) backup: Option<Copy>,
     /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
     pub(super) founder: Option<usize>,
-    /// Whether the operator has checked that the cluster has formed.
-    pub(super) has_checked: bool,
 }
 
 pub(super) struct Run<A> {
@@ -153,13 +144,13 @@ where
         }
     }
 
-    fn play(&mut self, tick: Duration) {
+    fn play(&mut self) {
         entropy::begin(self.shared.site.seed);
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
             .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 2))
-            .tick_duration(tick)
+            .tick_duration(Duration::from_millis(1))
             .build();
         self.populate(&mut sim);
         while !self.is_over(&mut sim) {
@@ -187,17 +178,15 @@ where
     }
 
     fn finish(&mut self) {
-        let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
         let (present, history) = (self.present(), lock(&self.shared.history));
         let mut checkers = lock(&self.shared.site.checkers);
         if checkers.has_failed() {
             return;
         }
         let shape = &self.scenario.shape;
-        self.undecided = checkers.finish(&self.shared.app, shape, &history, is_sampled).is_err();
-        for (mark, count) in checkers.coordination_marks() {
-            lock(&self.shared.site.marks).note_all(mark, count);
-        }
+        let marks = &self.shared.site.marks;
+        self.undecided =
+            checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
         lock(&self.shared.states).retain(|node, _| present.contains(node));
         checkers.compare_states(&lock(&self.shared.states));
         let phase = shape.faults_until * 1_000_000..shape.quorum_until * 1_000_000;

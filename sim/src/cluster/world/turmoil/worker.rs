@@ -65,12 +65,8 @@ impl<A: Application> Worker<A> {
     }
 
     fn conclude(&self, ticket: Ticket, outcome: Outcome) {
-        let told = match &outcome {
-            Outcome::Done { .. } => "done",
-            Outcome::Failed { .. } => "failed",
-            Outcome::Unknown => "unknown",
-        };
-        let record = Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: told };
+        let record =
+            Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         lock(&self.trace).record(sim_nanos(), &record);
         let mut history = lock(&self.history);
         history.end(ticket, sim_nanos(), outcome);

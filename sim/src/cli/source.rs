@@ -1,0 +1,95 @@
+//! The arguments that select a scenario, which several commands share.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use rivven_sim::checkers::Rule;
+use rivven_sim::kit::faults::FaultKind;
+use rivven_sim::scenario::{Scenario, WorldKind};
+use rivven_sim::world::Options;
+
+/// A seed or a scenario file.
+#[derive(clap::Args)]
+pub struct Source {
+    /// Seed of the run. With --plan, the default is the seed in the file.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Take the cluster and the fault plan from this scenario file instead of deriving them from the seed.
+    #[arg(long, visible_alias = "file", value_name = "FILE", conflicts_with = "nodes")]
+    plan: Option<PathBuf>,
+    #[command(flatten)]
+    pub variation: Variation,
+}
+
+/// What changes the run of a seed.
+#[derive(clap::Args, Default)]
+pub struct Variation {
+    /// World to run in. The default is `pure`, or the world of a scenario file.
+    #[arg(long)]
+    world: Option<WorldKind>,
+    /// Number of nodes. By default, the seed determines it.
+    #[arg(long, value_name = "N")]
+    pub nodes: Option<u64>,
+    /// Do not inject this kind of fault; may be repeated.
+    #[arg(long, value_name = "KIND")]
+    without: Vec<FaultKind>,
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
+    pub ignore: Vec<Rule>,
+}
+
+impl Source {
+    /// Draws or loads the scenario.
+    pub fn scenario(&self) -> Result<Scenario, String> {
+        let variation = &self.variation;
+        let Some(path) = &self.plan else {
+            let seed = self.seed.ok_or("specify a seed with --seed, or a scenario file with --plan")?;
+            variation.check()?;
+            return Ok(Scenario::draw_sized(seed, variation.world(), variation.nodes, &variation.without()));
+        };
+        let mut scenario = super::load(path)?;
+        scenario.seed = self.seed.unwrap_or(scenario.seed);
+        scenario.world = variation.world.unwrap_or(scenario.world);
+        scenario.faults.retain(|window| !variation.without.contains(&window.fault.kind()));
+        Ok(scenario)
+    }
+
+    /// Returns the command that runs this scenario again.
+    pub fn replay(&self, scenario: &Scenario) -> String {
+        let plan = self.plan.as_ref().map(|path| format!(" --plan {}", path.display())).unwrap_or_default();
+        self.variation.replay(scenario) + &plan
+    }
+}
+
+impl Variation {
+    pub fn world(&self) -> WorldKind {
+        self.world.unwrap_or(WorldKind::Pure)
+    }
+
+    pub fn without(&self) -> BTreeSet<FaultKind> {
+        self.without.iter().copied().collect()
+    }
+
+    /// Returns the options of a run that writes no files.
+    pub fn options(&self) -> Options {
+        Options { ignored: self.ignore.iter().copied().collect(), ..Options::default() }
+    }
+
+    /// Checks that the world can have this number of nodes.
+    pub fn check(&self) -> Result<(), String> {
+        let (world, most) = (self.world(), Scenario::nodes_max(self.world()));
+        match self.nodes.filter(|nodes| !(1..=most).contains(nodes)) {
+            Some(nodes) => Err(format!("--nodes is {nodes}, but the {world} world has 1 to {most} nodes")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the command that runs a seed again.
+    pub fn replay(&self, scenario: &Scenario) -> String {
+        let mut command =
+            format!("{} run --seed {} --world {}", super::cargo_run(), scenario.seed, scenario.world);
+        command.extend(self.nodes.map(|nodes| format!(" --nodes {nodes}")));
+        command.extend(self.without.iter().map(|kind| format!(" --without {kind}")));
+        command + &super::ignore_flags(&self.ignore)
+    }
+}

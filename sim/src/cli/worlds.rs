@@ -1,0 +1,79 @@
+//! `component`: the worlds that simulate a single component.
+
+use rivven_sim::components::{
+    calls, clusters, damage, databases, groups, inputs, links, load, machines, metadata, nodes, placement,
+    raft, records, stores,
+};
+
+use super::component::{Component, Seeds};
+
+/// A component world, with its arguments.
+#[derive(clap::Subcommand)]
+pub enum World {
+    /// Test the replication of one partition under random faults.
+    Replicas(super::replicas::Arguments),
+    /// Test the threads of one node's store under power losses and failed syncs.
+    Stores(Seeds),
+    /// Test one consumer group under random faults.
+    Groups(Seeds),
+    /// Test the latency bounds of three nodes under load.
+    Load(Seeds),
+    /// Test throughput and overhead of records on slow and long links.
+    Links(Seeds),
+    /// Test the client's retries with late, duplicated and arbitrary outcomes.
+    Calls(Seeds),
+    /// Test misconfigured nodes, and clusters that share a name.
+    Clusters(Seeds),
+    /// Test starts, repairs, salvage and backups of a damaged store.
+    Damage(Seeds),
+    /// Test transfers, recoveries and restores of a state on disk.
+    Databases(Seeds),
+    /// Test generated names, settings, policies and files.
+    Inputs(Seeds),
+    /// Test the replicated state with a generated log, and restores at any index.
+    Machines(Seeds),
+    /// Test the partition metadata and its controller.
+    Metadata(Seeds),
+    /// Test three nodes with small limits under floods and mutated messages.
+    Nodes(Seeds),
+    /// Test the planner, the hash ring and rendezvous hashing.
+    Placement(Seeds),
+    /// Test a Raft group with any input in any role.
+    Raft(Seeds),
+    /// Test one node's replicas with invalid requests and responses.
+    Records(Seeds),
+    /// Try every order of a few events, with three replicas or three SWIM members.
+    Explore(super::explore::Arguments),
+    /// Compare SWIM membership with theory at any cluster size, or with --seeds, test it under random faults.
+    Swim(super::swim::Arguments),
+}
+
+/// Runs a world. Returns whether all invariants held.
+pub fn run(world: World) -> Result<bool, String> {
+    match world {
+        World::Replicas(arguments) => super::replicas::run(&arguments),
+        World::Stores(seeds) => seeds.run(&Component::new("stores", &stores::play)),
+        World::Load(seeds) => seeds.run(&Component::new("load", &load::play)),
+        World::Links(seeds) => seeds.run(&Component::new("links", &links::play)),
+        World::Groups(seeds) => seeds.run(&Component::new("groups", &groups::play)),
+        World::Calls(seeds) => seeds.run(&Component::new("calls", &calls::play)),
+        World::Clusters(seeds) => {
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("clusters", &clusters::play) })
+        }
+        World::Damage(seeds) => seeds.run(&Component::new("damage", &damage::play)),
+        World::Databases(seeds) => {
+            seeds.run(&Component { covering_seeds: 200, ..Component::new("databases", &databases::play) })
+        }
+        World::Inputs(seeds) => seeds.run(&Component::new("inputs", &inputs::play)),
+        World::Machines(seeds) => seeds.run(&Component::new("machines", &machines::play)),
+        World::Metadata(seeds) => seeds.run(&Component::new("metadata", &metadata::play)),
+        World::Nodes(seeds) => {
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("nodes", &nodes::play) })
+        }
+        World::Placement(seeds) => seeds.run(&Component::new("placement", &placement::play)),
+        World::Raft(seeds) => seeds.run(&Component::new("raft", &raft::play)),
+        World::Records(seeds) => seeds.run(&Component::new("records", &records::play)),
+        World::Explore(arguments) => super::explore::run(&arguments),
+        World::Swim(arguments) => super::swim::run(&arguments),
+    }
+}

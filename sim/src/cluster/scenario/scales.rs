@@ -1,0 +1,107 @@
+//! Fits the load, the workloads and the settings of a run to its [`Scale`].
+
+use rivven_cluster::node::Limits;
+use rivven_cluster::partition::controller;
+use rivven_cluster::primitives::{saturating_u64, to_u64};
+use rivven_cluster::raft::{Flow, Timing};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::swim;
+
+use super::kind::Scale;
+use super::shape::{Shape, Store};
+use crate::kit::runtime::choice::pick;
+
+/// What a small run does beside the commands of its clients.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Focus {
+    /// Nothing, but the clients may be fast and the limits of Raft tiny.
+    Log,
+    Records,
+    Coordination,
+    Group,
+}
+
+impl Shape {
+    /// Spends less time on heartbeats, and on the load after the faults.
+    pub(super) fn lighten(&mut self, stream: &mut Stream) {
+        self.heartbeat = stream.between(40, 51);
+        self.clients = stream.between(2, 4);
+        self.pace = *pick(stream, &[1, 4, 4, 4, 4, 4]);
+    }
+
+    /// Selects the partitions, the [coordination workload](crate::cluster::workload::coordination) and the
+    /// [consumer group](crate::cluster::workload::group).
+    pub(super) fn choose_workloads(&mut self, stream: &mut Stream, scale: Scale) {
+        use Focus::{Coordination, Group, Log, Records};
+        let (coordinators, members) = (*pick(stream, &[4, 4, 6]), *pick(stream, &[2, 3]));
+        if scale == Scale::Full {
+            if !self.is_narrow() {
+                self.coordinators = *pick(stream, &[0, coordinators, coordinators, coordinators]);
+                self.group_members =
+                    if self.beat_interval > 0 { *pick(stream, &[0, members, members]) } else { 0 };
+            }
+        } else {
+            let focus =
+                *pick(stream, &[Log, Log, Records, Records, Records, Coordination, Coordination, Group]);
+            self.beat_interval =
+                if matches!(focus, Records | Group) { *pick(stream, &[100, 300]) } else { 0 };
+            self.coordinators = if focus == Coordination { coordinators } else { 0 };
+            self.group_members = if focus == Group { members } else { 0 };
+            if focus != Log {
+                self.think = (self.think.0, self.think.1.max(300));
+            }
+            if self.uses_transactions() && self.is_narrow() {
+                self.append_bytes_max = self.append_bytes_max.max(200);
+                self.appends_in_flight_max = self.appends_in_flight_max.max(4);
+                self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
+            }
+        }
+        if self.uses_transactions() {
+            // Most of the time would go into the snapshots of a map that grows.
+            self.snapshot_entries = self.snapshot_entries.max(30);
+        }
+    }
+
+    /// Returns whether the limits of Raft are so low that the clients of transactions would outrun a follower forever.
+    pub(crate) fn is_narrow(&self) -> bool {
+        // Less than a transaction per round trip.
+        (self.appends_in_flight_max == 1 && self.append_bytes_max <= 200)
+            // One entry in each append, while most followers have a slow write in progress.
+            || (self.append_bytes_max == 1 && self.slow_write_in < 10)
+            // Snapshots have the history of the map. In such small parts, a new member would never receive one in time.
+            || self.snapshot_part_bytes < 1000
+    }
+
+    /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.
+    pub(super) fn use_default_timing(&mut self) {
+        let (before, timing) = (self.service_bound(), Timing::default());
+        self.election_min = saturating_u64(timing.election_timeout.start.as_millis());
+        self.election_max = saturating_u64(timing.election_timeout.end.as_millis());
+        self.heartbeat = saturating_u64(timing.heartbeat_interval.as_millis());
+        self.extend_work(self.service_bound().saturating_sub(before));
+    }
+
+    /// Uses the defaults of production on ordinary hosts.
+    pub(super) fn use_defaults(&mut self, stream: &mut Stream) {
+        let (limits, flow) = (Limits::default(), Flow::default());
+        self.has_defaults = true;
+        self.use_default_timing();
+        self.store = Store::Segments;
+        self.replace_after = 0;
+        self.proposals_max = to_u64(limits.proposals_max);
+        self.snapshot_entries = limits.snapshot_entries;
+        self.retained_entries = limits.retained_entries;
+        self.snapshot_part_bytes = limits.snapshot_part_bytes;
+        self.append_bytes_max = flow.append_bytes_max;
+        self.appends_in_flight_max = to_u64(flow.appends_in_flight_max);
+        self.slow_write = self.slow_write.min(100);
+        self.link_kbits = *pick(stream, &[0, 100_000]);
+        self.distance = if self.nodes >= 3 { *pick(stream, &[0, 10, 35, 70]) } else { 0 };
+        if self.gossip_period > 0 {
+            self.gossip_period = saturating_u64(swim::Timing::LAN.period.as_millis());
+        }
+        if self.beat_interval > 0 {
+            self.beat_interval = saturating_u64(controller::Settings::default().beat_interval.as_millis());
+        }
+    }
+}

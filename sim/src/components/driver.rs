@@ -1,0 +1,241 @@
+//! The one loop of the component worlds that run whole nodes.
+//!
+//! ```text
+//!   queue of a process ─► turn: due inputs, tasks and jobs; timers ─► outputs ─► the world: its network, disks and rules
+//!          ▲                                                                         │
+//!          └─────────────────────────────── schedule ◄───────────────────────────────┘
+//! ```
+//!
+//! It drives a [`NodeMachine`] as the production driver does, and checks that each request has at most one reply. A world
+//! supplies the rest.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::access::Sender;
+use rivven_cluster::id::{NodeId, PeerName, RequestId};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{
+    LinkState, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Request, StoreTask,
+};
+use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::time::{Instant, WallSeconds};
+
+use crate::kit::runtime::event_queue::Queue;
+
+/// Maximum number of inputs in one turn, as in the production driver.
+const INPUTS_PER_TURN: u32 = 1024;
+
+/// Something that a process has to do.
+pub(super) enum Work {
+    Input(NodeInput),
+    Task(StoreTask),
+    Job(NodeJob),
+}
+
+/// The running process of a host.
+pub(super) struct Process<M> {
+    pub(super) machine: NodeMachine<M>,
+    /// Time until which it works or is paused.
+    pub(super) busy_until: Instant,
+    number: u64,
+    queue: Queue<Work>,
+    /// Its requests without a reply.
+    pub(super) pending: BTreeSet<RequestId>,
+}
+
+/// The clock and the processes of a world.
+pub(super) struct Processes<H, M> {
+    pub(super) now: Instant,
+    pub(super) running: SortedMap<H, Process<M>>,
+    pub(super) last_request: RequestId,
+    starts: u64,
+}
+
+/// A world of whole nodes.
+pub(super) trait Driver {
+    type Host: Copy + Ord;
+    type Machine: StateMachine;
+
+    fn processes(&mut self) -> &mut Processes<Self::Host, Self::Machine>;
+
+    /// Carries out an output. That may end the process.
+    fn carry_out(&mut self, host: Self::Host, output: NodeOutput);
+
+    fn run_task(&mut self, host: Self::Host, task: StoreTask) -> NodeInput;
+
+    fn run_job(&mut self, _host: Self::Host, job: NodeJob) -> NodeInput {
+        job.run()
+    }
+
+    fn poll(&mut self, host: Self::Host) -> Option<NodeOutput> {
+        self.processes().running.get_mut(&host)?.machine.poll()
+    }
+
+    /// Called when a turn with this many inputs is over.
+    fn end_turn(&mut self, _host: Self::Host, _inputs: u32) {}
+
+    /// Passes an input to a node at once, and carries out its outputs.
+    fn give(&mut self, host: Self::Host, input: NodeInput) {
+        self.processes().handle(host, input);
+        self.drain(host);
+    }
+
+    fn drain(&mut self, host: Self::Host) {
+        while let Some(output) = self.poll(host) {
+            let processes = self.processes();
+            if let NodeOutput::ReadWallClock = output {
+                processes.handle(host, NodeInput::wall_clock(processes.wall()));
+                continue;
+            }
+            if let NodeOutput::Reply { id, .. } = &output {
+                assert!(processes.get(host).pending.remove(id), "a request has only one reply");
+            }
+            self.carry_out(host, output);
+        }
+    }
+
+    /// Lets a process do the work that is due.
+    fn turn(&mut self, host: Self::Host) {
+        let (number, mut inputs) = (self.processes().get(host).number, 0);
+        while inputs < INPUTS_PER_TURN
+            && let Some(work) = self.processes().take_due(host)
+        {
+            let input = match work {
+                Work::Input(input) => input,
+                Work::Task(task) => self.run_task(host, task),
+                Work::Job(job) => self.run_job(host, job),
+            };
+            // A world may let time pass during a job.
+            if self.processes().running.get(&host).is_none_or(|process| process.number != number) {
+                return;
+            }
+            self.processes().handle(host, input);
+            inputs += 1;
+        }
+        let now = self.processes().now;
+        self.processes().get(host).machine.handle_timeout(now);
+        self.drain(host);
+        self.end_turn(host, inputs);
+    }
+
+    /// Lets time pass until a condition holds. Returns whether it did so in time.
+    fn reaches(&mut self, within: Duration, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
+        let end = self.processes().now + within;
+        while !holds(self) {
+            let processes = self.processes();
+            let next = processes.next_turn().filter(|(at, _)| *at <= end);
+            processes.now = processes.now.max(next.map_or(end, |(at, _)| at));
+            let Some((_, host)) = next else { return false };
+            self.turn(host);
+        }
+        true
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.reaches(time, |_| false);
+    }
+}
+
+impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
+    pub(super) fn new() -> Processes<H, M> {
+        Processes {
+            now: Instant::ORIGIN,
+            running: SortedMap::new(),
+            last_request: RequestId::default(),
+            starts: 0,
+        }
+    }
+
+    /// Starts a process. What was due for an earlier one of the host is lost.
+    pub(super) fn start(&mut self, host: H, machine: NodeMachine<M>) {
+        self.starts += 1;
+        let process = Process {
+            machine,
+            busy_until: self.now,
+            number: self.starts,
+            queue: Queue::default(),
+            pending: BTreeSet::new(),
+        };
+        self.running.insert(host, process);
+    }
+
+    pub(super) fn get(&mut self, host: H) -> &mut Process<M> {
+        self.running.get_mut(&host).expect("the host has a process")
+    }
+
+    pub(super) fn node(&self, host: H) -> &NodeMachine<M> {
+        &self.running[&host].machine
+    }
+
+    /// Returns the hosts whose nodes lead, and have committed an entry in their terms.
+    pub(super) fn leaders(&self) -> Vec<H> {
+        let leaders = self.running.iter().filter(|(_, process)| process.machine.has_committed_in_its_term());
+        leaders.map(|(host, _)| *host).collect()
+    }
+
+    pub(super) fn wall(&self) -> WallSeconds {
+        WallSeconds(1_800_000_000).plus(self.now.saturating_since(Instant::ORIGIN))
+    }
+
+    /// Returns the input for a new request. Its ID is then the last one.
+    pub(super) fn request(&mut self, host: H, from: impl Into<Sender>, request: Request) -> NodeInput {
+        self.last_request = self.last_request.next();
+        if let Some(process) = self.running.get_mut(&host) {
+            process.pending.insert(self.last_request);
+        }
+        NodeInput::request(self.last_request, from, request.into())
+    }
+
+    /// Passes an input to a node, if it runs, without draining it.
+    pub(super) fn handle(&mut self, host: H, input: NodeInput) {
+        if let Some(process) = self.running.get_mut(&host) {
+            process.machine.handle(self.now, input);
+        }
+    }
+
+    /// Gives work to the present process of a host, if there is one.
+    pub(super) fn schedule(&mut self, host: H, delay: Duration, work: Work) {
+        if let Some(process) = self.running.get_mut(&host) {
+            process.queue.push((self.now + delay).as_nanos(), work);
+        }
+    }
+
+    fn take_due(&mut self, host: H) -> Option<Work> {
+        let now = self.now.as_nanos();
+        let queue = &mut self.get(host).queue;
+        if queue.next_at()? <= now { queue.pop().map(|(_, work)| work) } else { None }
+    }
+
+    fn next_turn(&self) -> Option<(Instant, H)> {
+        let next = |(host, process): (&H, &Process<M>)| {
+            let queued = process.queue.next_at().map(Instant::from_nanos);
+            let due = queued.into_iter().chain(process.machine.deadline()).min()?;
+            Some((due.max(process.busy_until), *host))
+        };
+        self.running.iter().filter_map(next).min()
+    }
+}
+
+/// Returns the IDs of a cluster of three.
+pub(super) fn three_nodes() -> [NodeId; 3] {
+    [1, 2, 3].map(|number| NodeId::new(number).expect("it is not zero"))
+}
+
+pub(super) fn address(node: NodeId) -> PeerName {
+    format!("node{node}:9093").parse().expect("a host and a port")
+}
+
+/// Returns which of the three nodes a peer is.
+pub(super) fn recipient(peer: &Peer) -> Option<NodeId> {
+    three_nodes().into_iter().find(|node| match peer {
+        Peer::Node(id) => id == node,
+        Peer::Address(name) => *name == address(*node),
+    })
+}
+
+/// Returns the input that reports a connection to a node.
+pub(super) fn link_to(node: NodeId) -> NodeInput {
+    NodeInput::link(address(node), LinkState::Up { node })
+}
