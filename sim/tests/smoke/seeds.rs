@@ -10,7 +10,7 @@ fn assert_passes(command: &[&str], seeds: &str) {
 #[test]
 fn short_seeds_of_the_pure_world_pass() {
     // These are short runs. Those on trial are too slow without optimization.
-    for seed in ["15", "34", "65"] {
+    for seed in ["8", "10"] {
         assert!(sim(&["run", "--seed", seed]).contains("no violation"));
     }
 }

@@ -75,8 +75,8 @@ pub enum Request {
     Metadata,
     /// Long-polls for the metadata commands after a log index. Any node can serve it.
     ///
-    /// The node replies as soon as there is such a command. After five seconds without one, it replies with an empty
-    /// list, or with [`Rejection::Unconfirmed`] if it knows no leader.
+    /// The node replies as soon as there is such a command. After at most five seconds without one, it replies with an
+    /// empty list, or with [`Rejection::Unconfirmed`] if it knows no leader or its own metadata is no longer current.
     #[doc(alias = "WatchMetadata")]
     FollowMetadata {
         /// The log index up to which the caller's copy of the metadata is current.

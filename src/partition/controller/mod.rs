@@ -29,9 +29,9 @@
 //!
 //! * Each node sends *heartbeats* that identify its disk, its process and its applied index. SWIM gossip provides hints
 //!   about processes. They are matched by boot number, so a delayed message about an older process is ignored.
-//! * A node is fenced when SWIM considers it dead *and* the controller has received no heartbeat from it for
-//!   [`fence_delay`](Settings::fence_delay). After [`silence_max`](Settings::silence_max) without a heartbeat it is
-//!   fenced regardless of SWIM, because it is then unlikely to receive metadata updates.
+//! * A node that SWIM considers dead, or that is no member, is fenced once the controller has received no heartbeat from
+//!   it for [`fence_delay`](Settings::fence_delay). After [`silence_max`](Settings::silence_max) without a heartbeat any
+//!   node is fenced, because it is then unlikely to receive metadata updates.
 //! * A node is unfenced after it has sent heartbeats steadily for a hold time that doubles with each recent fencing. A
 //!   flapping node therefore causes a few leader changes, rather than one every few seconds.
 //! * A new leader restarts the timeouts of all nodes, because the earlier silence may have been its own fault.

@@ -114,13 +114,9 @@ impl Controller {
             NodeState::Fenced => {
                 self.verdict_on_fenced(now, node, record, watch, (metadata, observation), life)
             }
-            // Gossip has no news of a removed member.
-            NodeState::Active | NodeState::ShuttingDown
-                if !observation.is_member && self.silence(now, watch) >= self.settings.fence_delay =>
-            {
-                Verdict::Fence(FenceReason::Left)
+            NodeState::Active | NodeState::ShuttingDown => {
+                self.verdict_on_present(now, record, watch, observation.is_member, life)
             }
-            NodeState::Active | NodeState::ShuttingDown => self.verdict_on_present(now, record, watch, life),
         }
     }
 
@@ -162,6 +158,7 @@ impl Controller {
         now: Instant,
         record: &NodeRecord,
         watch: &Watch,
+        is_member: bool,
         life: Option<Life>,
     ) -> Verdict {
         let (delay, longest) = (self.settings.fence_delay, self.settings.silence_max);
@@ -176,17 +173,16 @@ impl Controller {
                 (true, false) => Verdict::Stopping,
             };
         }
-        if life == Some(Life::Dead) && silence >= delay {
-            return Verdict::Fence(FenceReason::Dead);
-        }
-        if silence >= longest {
-            return Verdict::Fence(FenceReason::Silent);
+        let is_dead = life == Some(Life::Dead);
+        // Gossip has no news of a removed member.
+        let until = if is_dead || !is_member { delay } else { longest };
+        if silence >= until {
+            return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
         if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + longest <= now) {
             // Released clients decode the metadata, and would fail on a reason of its own.
             return Verdict::Fence(FenceReason::New);
         }
-        let until = if life == Some(Life::Dead) { delay } else { longest };
         if silence < self.settings.beat_interval.saturating_mul(2) {
             Verdict::Well
         } else {

@@ -12,7 +12,7 @@ use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::Scenario;
 use tempfile::NamedTempFile;
 
-use super::Arguments;
+use super::arguments::Arguments;
 use super::joined::VARIABLE;
 use super::list::Mutant;
 use super::witnesses::Witness;

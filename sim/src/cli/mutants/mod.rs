@@ -8,75 +8,24 @@
 //! without it, which also makes that run the regression test of the bug. A change of timing can lead a run past its bug.
 //! `--check` then fails, and `--renew` finds another witness.
 
+mod arguments;
 mod hunter;
 mod joined;
 mod list;
 mod tree;
 mod witnesses;
 
-use core::time::Duration;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Mutex;
 
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_sim::kit::search::{each_seed, processors};
 
+pub use self::arguments::Arguments;
 use self::hunter::Hunter;
 use self::list::Mutant;
 use self::witnesses::{Witness, Witnesses};
 use super::hunt::HuntResult;
-use super::sweep::parse_minutes;
-
-/// The arguments of `mutants`.
-#[derive(clap::Args)]
-pub struct Arguments {
-    /// Only run the witnesses, and fail if one no longer detects its mutant.
-    #[arg(long, alias = "regressions", conflicts_with_all = ["renew", "cost"])]
-    check: bool,
-    /// Store the witnesses that are found in witnesses.jsonl, next to the list.
-    #[arg(long)]
-    renew: bool,
-    /// Ignore the witnesses, and show the CPU time that new seeds need to detect each mutant.
-    #[arg(long)]
-    cost: bool,
-    /// Only write the copy of the source tree that has all mutants, and print its path.
-    #[arg(long)]
-    prepare: bool,
-    /// Test only the mutant with this ID; may be repeated.
-    #[arg(long, value_name = "ID")]
-    only: Vec<String>,
-    /// Maximum number of new seeds for a mutant of a cluster world. Its old plan first gets a tenth as many.
-    #[arg(long, default_value_t = 1000)]
-    seeds: u64,
-    /// First of the new seeds.
-    #[arg(long, default_value_t = rivven_sim::scenario::kind::FIRST_SHORT)]
-    from: u64,
-    /// Stop a search after this many minutes.
-    #[arg(long, value_parser = parse_minutes, default_value = "15")]
-    minutes: Duration,
-    /// Maximum number of runs to spend on shrinking a new witness.
-    #[arg(long, default_value_t = 0)]
-    runs: u64,
-    /// Show which mutants escape detection if one kind of fault in their witness is left out.
-    #[arg(long)]
-    ablate: bool,
-    /// Do not check that the witnesses pass without their mutants.
-    #[arg(long, conflicts_with = "renew")]
-    without_control: bool,
-    /// Write the scenario of each witness to this directory.
-    #[arg(long, value_name = "DIR")]
-    plans: Option<PathBuf>,
-    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
-    #[arg(long, value_name = "FILE")]
-    file: Option<PathBuf>,
-    /// Source tree to copy. The default is the tree from which this binary was built.
-    #[arg(long, value_name = "DIR")]
-    tree: Option<PathBuf>,
-    /// Has no effect: the build is always optimized.
-    #[arg(long = "release", hide = true)]
-    _release: bool,
-}
 
 /// Tests the mutants. Returns whether all of them were detected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {

@@ -92,6 +92,14 @@ impl Checkers {
         self.service.stops(None, self.copies.metadata(), self.now);
     }
 
+    /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
+    pub(crate) fn disturbed(&mut self, cause: Exemption, until: u64) {
+        if until > self.recovery.since {
+            self.recovery.since = until;
+            self.exempt(cause);
+        }
+    }
+
     /// Records that the cluster has not formed before its lasting faults, so that it has no quorum.
     pub fn cannot_form(&mut self) {
         self.service.trial = None;

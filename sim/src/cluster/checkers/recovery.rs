@@ -1,10 +1,9 @@
 //! (Ours) The one deadline by which a cluster must have recovered.
 //!
 //! A cluster has [`Shape::service_bound`] from the end of its faults. Some disturbances outlast the plan, such as a faulty
-//! leader that halts late. Each one is an [`Exemption`], and starts that time again. The checkers judge by this deadline,
+//! leader that halts late. Each one is an [exemption](super::Exemption), and starts that time again. The checkers judge by this deadline,
 //! and the world moves its phases with it, so no workload gives up before a checker expects the cluster to serve.
 
-use super::{Checkers, Exemption};
 use crate::cluster::scenario::shape::Shape;
 
 /// The time that a cluster has to recover, in milliseconds.
@@ -23,15 +22,5 @@ impl Recovery {
     /// Returns the time from which the cluster must serve, or by which it must have settled.
     pub(crate) fn deadline(self) -> u64 {
         self.since + self.bound
-    }
-}
-
-impl Checkers {
-    /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
-    pub(crate) fn disturbed(&mut self, cause: Exemption, until: u64) {
-        if until > self.recovery.since {
-            self.recovery.since = until;
-            self.exempt(cause);
-        }
     }
 }

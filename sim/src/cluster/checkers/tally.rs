@@ -105,7 +105,8 @@ mod tests {
     fn rule_that_judges_much_in_few_runs_is_idle() {
         let (mut run, mut sweep) = (Tally::default(), Tally::default());
         run.judge(Rule::Availability, 1000);
-        let is_idle = |sweep: &Tally| sweep.idle_rules(8, WorldKind::Pure).contains(&(Rule::Availability, 2));
+        let is_idle =
+            |sweep: &Tally| sweep.idle_rules(16, WorldKind::Pure).contains(&(Rule::Availability, 2));
         sweep.add(&run);
         assert!(is_idle(&sweep));
         sweep.add(&run);

@@ -26,6 +26,7 @@ impl Shape {
     pub(super) fn lighten(&mut self, stream: &mut Stream) {
         self.heartbeat = stream.between(40, 51);
         self.clients = stream.between(2, 4);
+        self.keeps_pace = true;
         self.pace = *pick(stream, &[1, 4, 4, 4, 4, 4]);
     }
 

@@ -183,7 +183,10 @@ pub struct Shape {
     /// then writes steadily to one partition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub distance: u64,
-    /// Factor by which clients lengthen their pauses after the faults, except in a graceful trial; 0 is the same as 1.
+    /// Whether the pace also applies after all faults, except in a graceful trial.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_pace: bool,
+    /// Factor by which clients lengthen their pauses while lasting faults are judged; 0 is the same as 1.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pace: u64,
     /// Whether an operator polls the health of the cluster.

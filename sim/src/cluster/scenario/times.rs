@@ -4,9 +4,8 @@
 //! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. In a run with
 //! a [`Trial`](super::conditions::Trial), that holds for each call of each program, and the timeout is 10 s, like that
 //! of a `RaftNode`'s client. Lasting faults are judged for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's
-//! longest timers. Except in long
-//! runs, the other quiet phases end once no call has failed for two seconds. A disturbance that outlasts the faults
-//! starts the time to recover again.
+//! longest timers. Except in long runs, the other quiet phases end once no call has failed for two seconds. A
+//! disturbance that outlasts the faults starts the time to recover again.
 //!
 //! On trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
 //! producer. A healthy node then has no slow background jobs, and is not replaced by its image.
@@ -97,6 +96,8 @@ impl Shape {
 
     /// Returns the factor by which a client lengthens a pause that begins at this time.
     pub(crate) fn pace_at(&self, now: u64) -> u64 {
-        if now >= self.faults_until && self.trial != Some(Trial::Graceful) { self.pace.max(1) } else { 1 }
+        let lasts = self.trial == Some(Trial::Lasting) && now < self.quorum_until;
+        let is_light = lasts || (self.keeps_pace && self.trial != Some(Trial::Graceful));
+        if now >= self.faults_until && is_light { self.pace.max(1) } else { 1 }
     }
 }

@@ -10,3 +10,8 @@ pub mod offline;
 pub mod page_cache;
 pub(crate) mod resumed;
 pub mod suite;
+
+// The path in earlier releases.
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+pub use crate::components::stores as threads;

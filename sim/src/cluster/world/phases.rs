@@ -153,7 +153,10 @@ impl Phases {
         if now >= shape.ends {
             // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
             let advanced = self.obstacle.1.min(shape.ends + shape.ends / 2 - shape.service_bound());
-            checkers.disturbed(Exemption::SlowProgress, advanced.max(self.delays_until));
+            // A request, also one for the health, may wait for the result of a job.
+            let delayed =
+                if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
+            checkers.disturbed(Exemption::SlowProgress, advanced.max(delayed));
         }
         let is_late = now >= shape.ends.max(checkers.recovery.deadline());
         if is_late {

@@ -85,6 +85,7 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         let agrees = |peer: &u64| {
             let other = fleet.node(*peer);
             other.membership() == Some(members)
+                && !follows_other_machine(fleet, *host, *peer)
                 && other.lineage() == node.lineage()
                 && founders(fleet, *peer) == founders(fleet, *host)
                 && listens(fleet, *host, *peer)
@@ -98,6 +99,13 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         }
     }
     None
+}
+
+/// Returns whether a peer follows a leader whose log a node must refuse, because it is of another state machine.
+fn follows_other_machine(fleet: &Fleet, ours: u64, peer: u64) -> bool {
+    let followed = fleet.node(peer).standing().and_then(|standing| standing.leader);
+    let mut leaders = fleet.leaders().into_iter().filter(|leader| Some(fleet.node(*leader).id()) == followed);
+    leaders.any(|leader| !fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&leader].binary))
 }
 
 fn knows_address(fleet: &Fleet, ours: u64, theirs: u64) -> bool {

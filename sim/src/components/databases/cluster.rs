@@ -105,7 +105,7 @@ impl Cluster {
                 Some(_) => {}
                 None => self.write(1, 10),
             }
-            self.pass_millis(1000);
+            self.pass(Duration::from_secs(1));
         }
         let nodes = self
             .processes

@@ -98,6 +98,7 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     } else {
         NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, id(node))
     };
+    world.processes.get(node).pending.insert(reserved);
     world.checker.expect(node, reserved, Expected::Rejection);
     world.give(node, input);
 }

@@ -276,7 +276,7 @@ fn a_removed_node_that_has_halted_is_fenced_without_gossip() {
     assert!(world.active().contains(&4), "a suspended member still sends heartbeats");
     world.process(4).speaks = false;
     world.pass(Settings::default().fence_delay + SECOND);
-    assert_eq!((world.fences(4)[0].1, world.leads(4)), (FenceReason::Left, 0));
+    assert_eq!((world.fences(4)[0].1, world.leads(4)), (FenceReason::Silent, 0));
 }
 
 #[test]
