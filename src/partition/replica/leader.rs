@@ -50,8 +50,12 @@ impl Replica {
 
     /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
     fn lag_deadline(&self, leader: &Leader, node: NodeId) -> Option<Instant> {
-        let absence = self.absences.get(&node).filter(|_| !leader.followers.contains_key(&node));
-        let patience = self.settings.lag_max.saturating_sub(absence.copied().unwrap_or_default());
+        let patience = if leader.followers.contains_key(&node) {
+            self.settings.lag_max
+        } else {
+            // The high watermark is unknown until it fetches, and by default a call times out after `lag_max`, too.
+            (self.settings.lag_max / 2).saturating_sub(self.absences.get(&node).copied().unwrap_or_default())
+        };
         // The follower may have been well under other leaders, so it always gets a chance to fetch.
         Some(leader.lags_since(node, self.log.offsets())? + patience.max(self.settings.lag_max / 4))
     }

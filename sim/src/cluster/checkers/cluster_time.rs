@@ -70,6 +70,7 @@ pub struct ClusterTime {
     last: (LogIndex, Duration),
     /// Simulated time at which that entry was appended.
     last_appended: Duration,
+    slowest_appended: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
     /// The present such time, and the longest one since the last committed entry with a time.
@@ -154,8 +155,9 @@ impl ClusterTime {
     }
 
     /// Returns the simulated time since which the clocks of the nodes have measured the time of the next entry.
-    pub fn last_appended(&self) -> Duration {
-        self.last_appended
+    pub fn measured_since(&self) -> Duration {
+        // A gain adds up from the slowest entry on.
+        self.slowest_appended
     }
 
     /// Checks the next committed entry, before which the cluster has this feature level.
@@ -198,11 +200,13 @@ impl ClusterTime {
                     most - behind
                 );
                 // If a wrong clock excuses this gain, the later entries count from here.
-                self.slowest = Some((at.index, behind));
+                (self.slowest, self.slowest_appended) = (Some((at.index, behind)), self.last_appended);
                 return broken(Rule::Leases, what);
             }
             Some((_, most)) if behind <= most => {}
-            Some(_) | None => self.slowest = Some((at.index, behind)),
+            Some(_) | None => {
+                (self.slowest, self.slowest_appended) = (Some((at.index, behind)), self.last_appended);
+            }
         }
         Ok(())
     }

@@ -140,10 +140,13 @@ impl CallError for ClientError {
 
     fn is_outage(&self) -> bool {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
+        if let ClientError::Unknown(last) = self {
+            // The retry of a lost attempt was answered. The client only cannot know that each attempt was forbidden.
+            return !last.ends_with(&Rejection::Forbidden.to_string());
+        }
         matches!(
             self,
-            ClientError::Unknown(_)
-                | ClientError::Unavailable(_)
+            ClientError::Unavailable(_)
                 | ClientError::Closed
                 | ClientError::Rejected(
                     Busy | DiskFull | Halted | HandingOver | NotFormed | NotLeader { .. } | Unconfirmed

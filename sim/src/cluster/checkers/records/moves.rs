@@ -50,6 +50,8 @@ impl Records {
             let is_judged = has_arrived
                 && newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch)
                 && record.leader == Some(own)
+                // The winner of an unclean election may lead before the checker has seen that entry.
+                && !record.is_recovering
                 && !self.is_given_up(id)
                 && !self.has_lost.contains(&id)
                 && !self.lost.contains(&id);

@@ -71,7 +71,7 @@ impl Checkers {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);
             }
-            let is_distorted = self.clocks.distort(self.now - self.cluster_time.last_appended(), self.now);
+            let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since(), self.now);
             let verdict =
                 self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
             self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);

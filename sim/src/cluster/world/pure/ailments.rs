@@ -140,7 +140,12 @@ impl<A: Application> World<A> {
                 own("disk_hung")
                     || sick.is_none_or(|node| node.health().write_time.as_millis() < patience.into())
             }
-            Ailment::SlowDisks => leader.is_some() && problems.iter().any(|(_, it)| it.kind() == "disk_slow"),
+            Ailment::SlowDisks => {
+                // A handover takes three slow writes, each as long as an election timeout.
+                let handover = 4 * self.scenario.shape.election_max * MILLISECOND;
+                (leader.is_some() || self.now < self.handed_over_at + handover)
+                    && problems.iter().any(|(_, it)| it.kind() == "disk_slow")
+            }
             Ailment::Nat => own("unanswered") && about("unreachable"),
             Ailment::ClosedGossipPort => own("gossip_blocked") || about("gossip_blocked"),
             Ailment::Starved => about("follower_behind") || !self.has_lagged(sick, leader),

@@ -41,9 +41,10 @@ fn transition_of(output: &Output) -> Option<Transition> {
 impl<A: Application> World<A> {
     /// Strikes if an output of a host is the awaited step. Returns whether the output is lost.
     pub(super) fn strike_at_output(&mut self, host: u64, output: &Output) -> bool {
-        let Some(transition) = (!self.aims.is_empty()).then(|| transition_of(output)).flatten() else {
-            return false;
-        };
+        let Some(transition) = transition_of(output) else { return false };
+        if transition == Transition::HandOver {
+            self.handed_over_at = self.now;
+        }
         let Output::Send { to, .. } = output else {
             // A step without a message has only its node to lose.
             if self.strike(host, transition, None) {

@@ -48,6 +48,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "a-log-that-begins-behind-its-follower", play: replication::log_begins_behind_follower },
     Scenario { name: "a-clock-that-jumps", play: replication::clock_jumps },
     Scenario { name: "the-first-write-after-an-election", play: replication::first_write },
+    Scenario { name: "a-follower-that-never-fetches", play: replication::silent_after_election },
 ];
 
 impl Scenario {

@@ -274,8 +274,19 @@ pub(super) fn first_write(stage: &mut Stage) {
     stage.elect(2);
     stage.hear(2);
     let written = stage.write(2);
-    stage.jump(LAG - Duration::from_millis(50));
+    stage.jump(LAG / 2 - Duration::from_millis(50));
     assert!(stage.intercept(Stage::is_proposal).is_empty(), "no replica is dropped from the ISR");
     stage.flow();
     assert_eq!((stage.outcome(written), stage.stats(2).put_out), (WriteOutcome::Written, 0));
+}
+
+/// A follower never fetches from a new leader. It leaves the ISR before a call with the default timeout fails.
+pub(super) fn silent_after_election(stage: &mut Stage) {
+    stage.write(1);
+    stage.flow();
+    stage.elect(2);
+    stage.hear(2);
+    let written = stage.write(2);
+    stage.pass_without(LAG * 3 / 4, &[3]);
+    assert_eq!((stage.in_sync(), stage.outcome(written)), (vec![1, 2], WriteOutcome::Written));
 }
