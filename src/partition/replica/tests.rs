@@ -267,21 +267,21 @@ fn lagging_follower_leaves_isr_only_after_chance_to_fetch() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
-    assert_eq!(leader.deadline(), Some(at(10_000)));
-    leader.handle_timeout(at(9_999));
+    assert_eq!(leader.deadline(), Some(at(5_000)));
+    leader.handle_timeout(at(4_999));
     assert_eq!(proposals(&mut leader), []);
-    leader.serve(at(9_000), id(2), world.fetch(2, 1, 1, Some(1)));
-    leader.handle_timeout(at(10_000));
+    leader.serve(at(4_000), id(2), world.fetch(2, 1, 1, Some(1)));
+    leader.handle_timeout(at(5_000));
     assert_eq!(proposals(&mut leader).iter().map(members).collect::<Vec<_>>(), [[1, 2]]);
     // It is proposed again when nothing comes of it.
-    assert_eq!(leader.deadline(), Some(at(11_000)));
-    leader.handle_timeout(at(11_000));
+    assert_eq!(leader.deadline(), Some(at(6_000)));
+    leader.handle_timeout(at(6_000));
     assert_eq!(proposals(&mut leader).iter().map(members).collect::<Vec<_>>(), [[1, 2]]);
 }
 
 #[test]
 fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
-    for (led_for, patience) in [(6_000, 4_000), (9_900, 2_500)] {
+    for (led_for, patience) in [(1_000, 4_000), (4_900, 2_500)] {
         let mut world = World::new();
         let mut replica = world.replica(1, &[]);
         replica.serve(at(0), id(2), world.fetch(2, 1, 0, None));
