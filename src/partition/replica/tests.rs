@@ -293,7 +293,9 @@ fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
 
         let mut recovered = replica.clone();
         produce(&mut recovered, 1, Acks::Leader);
-        recovered.serve(at(20_001), id(3), world.fetch(3, 3, 0, None));
+        for node in [2, 3] {
+            recovered.serve(at(20_001), id(node), world.fetch(node, 3, 0, None));
+        }
         recovered.handle_timeout(at(29_999));
         assert_eq!(proposals(&mut recovered), [], "a follower that fetches has the whole time");
 
