@@ -52,7 +52,8 @@ impl<'a> Report<'a> {
                 [Branch(_, value)] => value.to_string(),
                 _ => "evaluated".to_owned(),
             };
-            let tests = tests.map(|tests| format!("  # {}", Vec::from_iter(tests).join(", "))).unwrap_or_default();
+            let tests =
+                tests.map(|tests| format!("  # {}", Vec::from_iter(tests).join(", "))).unwrap_or_default();
             report.lines.push(format!(
                 "{}:{}: never {never} in {}{tests}",
                 place.file, place.start.line, condition.name
@@ -117,14 +118,10 @@ mod tests {
         };
         let catalog = Catalog(["src/raft/a.rs", "src/wire.rs", "src/quic/a.rs"].map(condition).into());
         let reached = [Branch(0, true), Branch(0, false), Branch(1, false)].into();
-        let report =
-            Report::new(&catalog, &reached, &[(Branch(1, true), "t".to_owned())].into(), None);
+        let report = Report::new(&catalog, &reached, &[(Branch(1, true), "t".to_owned())].into(), None);
         assert_eq!(
             report.lines,
-            [
-                "src/wire.rs:7: never true in f: it  # t",
-                "src/quic/a.rs:7: never evaluated in f: it"
-            ]
+            ["src/wire.rs:7: never true in f: it  # t", "src/quic/a.rs:7: never evaluated in f: it"]
         );
         assert!(report.is_within(50));
         assert!(!report.is_within(49));

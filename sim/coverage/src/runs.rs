@@ -32,7 +32,11 @@ pub fn seeds(pure: u64, turmoil: u64) -> Vec<String> {
 /// Returns the arguments that run the component worlds.
 pub fn components(tree: &Path) -> Result<Vec<String>> {
     let text = crate::read(&tree.join("sim/components.txt"))?;
-    Ok(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| format!("component {line}")).collect())
+    Ok(text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(|line| format!("component {line}"))
+        .collect())
 }
 
 pub struct Runner<'a> {
