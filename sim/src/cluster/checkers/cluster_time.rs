@@ -70,6 +70,7 @@ pub struct ClusterTime {
     last: (LogIndex, Duration),
     /// Simulated time at which that entry was appended.
     last_appended: Duration,
+    /// Time at which the slowest entry was appended.
     slowest_appended: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
@@ -200,12 +201,14 @@ impl ClusterTime {
                     most - behind
                 );
                 // If a wrong clock excuses this gain, the later entries count from here.
-                (self.slowest, self.slowest_appended) = (Some((at.index, behind)), self.last_appended);
+                self.slowest = Some((at.index, behind));
+                self.slowest_appended = self.last_appended;
                 return broken(Rule::Leases, what);
             }
             Some((_, most)) if behind <= most => {}
             Some(_) | None => {
-                (self.slowest, self.slowest_appended) = (Some((at.index, behind)), self.last_appended);
+                self.slowest = Some((at.index, behind));
+                self.slowest_appended = self.last_appended;
             }
         }
         Ok(())
