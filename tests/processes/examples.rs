@@ -219,7 +219,7 @@ fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
     let start = |nodes: &mut Processes, node| {
         nodes.start(node, [directory(node), "run".to_owned()]);
         while let Err(reason) = stock(&["status", "--config", &config(node), "--ready"]) {
-            assert!(Instant::now() < nodes.deadline, "{reason}");
+            nodes.assert_runs(node, &reason);
         }
     };
     let first = nodes.address(1);
@@ -329,6 +329,17 @@ impl Processes {
     fn forward(&self, id: u64, pipe: impl Read + Send + 'static) {
         let (mut lines, sender) = (BufReader::new(pipe).lines().map_while(Result::ok), self.lines.0.clone());
         thread::spawn(move || lines.try_for_each(|line| sender.send((id, line))));
+    }
+
+    /// Fails with the output of all processes if this one has ended, or the test has timed out.
+    fn assert_runs(&mut self, id: u64, awaited: &str) {
+        let status = self.running.get_mut(&id).expect("a started process").try_wait().expect("a child");
+        if status.is_some() || Instant::now() >= self.deadline {
+            while let Ok((id, line)) = self.lines.1.recv_timeout(Duration::from_millis(10)) {
+                println!("{id}: {line}");
+            }
+            panic!("process {id} has the exit status {status:?}: {awaited}");
+        }
     }
 
     /// Kills a process with SIGKILL.
