@@ -77,9 +77,11 @@ pub(in crate::node) enum Finding {
 }
 
 impl Lineages {
-    /// Greets the node at a link that has come up.
+    /// Greets the node at a link that has come up, as soon as this node can send.
     pub(in crate::node) fn note_connected(&mut self, cx: &mut Context, name: &PeerName) {
-        if self.unconfirmed.is_empty() {
+        if !cx.can_send() {
+            self.greets_at = cx.now;
+        } else if self.unconfirmed.is_empty() {
             self.greets_at = cx.now + cx.election_timeout();
         }
         self.unconfirmed.insert(name.clone());
@@ -174,7 +176,7 @@ impl Lineages {
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         if cx.cluster_state.descent().is_some() {
-            (!self.unconfirmed.is_empty()).then_some(self.greets_at)
+            (!self.unconfirmed.is_empty() && cx.can_send()).then_some(self.greets_at)
         } else {
             (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.proposes_at)
         }
