@@ -124,7 +124,10 @@ impl Core<'_> {
                     cx.stats.stalled += 1;
                     return;
                 }
-                if cx.lacks_state && matches!(message.body, raft::Body::AppendAccepted { .. }) {
+                // A response without an index promises nothing. It tells a stale leader of this node's term.
+                if cx.lacks_state
+                    && matches!(message.body, raft::Body::AppendAccepted { index, .. } if index.value() > 0)
+                {
                     return;
                 }
                 let to = Peer::Node(message.to);
