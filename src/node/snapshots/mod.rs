@@ -243,6 +243,8 @@ impl Snapshots {
     pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.waits_until = None;
+        // A leader may have truncated the log.
+        self.full_at = self.full_at.min(raft.indexes().last);
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
         cx.applied_bytes = 0;
