@@ -43,7 +43,7 @@
 //! | `cluster` | `scenario`, `faults` | the shape of a run, and its fault plan |
 //! | | `world`, `storage` | the pure and the turmoil world; simulated disks and the storage suite |
 //! | | `workload`, `checkers` | the built-in application and its clients; the invariants |
-//! | | `observe`, `search` | coverage marks and recordings; `sweep` and `merge` |
+//! | | `observe`, `search` | coverage marks; `sweep` and `merge` |
 //! | | `releases`, `flight` | nodes of earlier releases; the replay of flight recordings |
 //! | `application` | | the scheduler and the API for programs that embed a node |
 //! | `components` | one for each command | the component worlds, each with a function `play` for one seed |

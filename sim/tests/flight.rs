@@ -26,7 +26,7 @@ use rivven_cluster::quic::{Authority, Environment, Identity, NodeBuilder, Parts}
 use rivven_cluster::raft::Timing;
 use rivven_cluster::testing::TestCluster;
 use rivven_cluster::time::{Instant, WallSeconds};
-use rivven_sim::cluster::observe::recording::decode_flight;
+use rivven_sim::cluster::flight::decode_flight;
 use rivven_sim::flight::branch::{Turn, branch};
 use rivven_sim::flight::{Ending, replay};
 use rivven_sim::observe::trace::Trace;

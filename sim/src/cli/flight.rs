@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
 use rivven_sim::cluster::flight::branch::{Branched, Parting, Turn, branch};
+use rivven_sim::cluster::flight::decode_flight;
 use rivven_sim::cluster::flight::{Ending, Played, replay};
-use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::kit::report::{Caption, Verdict, brief};
 use rivven_sim::kit::trace::Trace;
 

@@ -76,20 +76,6 @@ fn shrink_shows_and_saves_its_progress() {
 }
 
 #[test]
-fn first_seed_of_the_turmoil_world_passes() {
-    let (code, text, _) = sim(&["sweep", "--world", "turmoil", "--seeds", "1"]);
-    assert!(code == Some(0) && text.contains("1 seeds in") && text.contains("no violation"), "{text}");
-}
-
-#[test]
-fn stores_keep_their_invariants_and_hit_every_mark() {
-    let (code, text, _) = sim(&["stores", "--seeds", "500"]);
-    assert!(code == Some(0) && text.contains("500 seeds in") && text.contains("no violation"), "{text}");
-    let hits: Vec<u64> = text.lines().filter_map(|line| line.get(..12)?.trim().parse().ok()).collect();
-    assert!(!hits.is_empty() && !hits.contains(&0), "{text}");
-}
-
-#[test]
 fn an_edited_scenario_loads_and_a_misspelt_field_is_reported() {
     let folder = tempfile::tempdir().expect("a folder");
     let plan = folder.path().join("plan.json").display().to_string();

@@ -1,9 +1,8 @@
 //! One seed, one run: in this process, again in this process, and in another process. Both worlds.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use rivven_cluster::rng::Seed;
 use rivven_sim::faults::Fault;
@@ -12,8 +11,8 @@ use rivven_sim::scenario::conditions::Program;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::sweep::{Order, sweep};
 use rivven_sim::workload::default_app::DefaultApp;
+use rivven_sim::world::Options;
 use rivven_sim::world::pure::World;
-use rivven_sim::world::{Options, run};
 
 /// Number of runs in which the nodes are repeatedly serialized and restored.
 const IMAGES_OF_SEEDS: usize = 7;
@@ -71,40 +70,7 @@ fn assert_that_seeds_repeat(world: WorldKind, seeds: u64) {
         ("in a second process", hashes_of_another_process(world, seeds)),
     ];
     for (how, again) in repeats {
-        let differing = first.iter().zip(&again).find(|(one, other)| one != other);
-        if let Some(((seed, _), _)) = differing {
-            panic!("seed {seed} differs, {how}; {}", first_difference(*seed, world));
-        }
-        assert_eq!(first.len(), again.len(), "{how}");
-    }
-}
-
-/// The first record of two traces of a seed that is not the same.
-fn first_difference(seed: u64, world: WorldKind) -> String {
-    let trace = || {
-        let text = Text::default();
-        let options = Options { trace: Some(Box::new(text.clone())), ..Options::default() };
-        run(&Scenario::draw(seed, world), options);
-        String::from_utf8(lock(&text.0).clone()).expect("text")
-    };
-    let (one, other) = (trace(), trace());
-    let differing = one.lines().zip(other.lines()).find(|(one, other)| one != other);
-    differing.map_or("both traces are equal this time".to_owned(), |(one, other)| {
-        format!("first at\n{one}\n{other}")
-    })
-}
-
-/// A trace as text, in memory.
-#[derive(Clone, Default)]
-pub(crate) struct Text(pub(crate) Arc<Mutex<Vec<u8>>>);
-
-impl Write for Text {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        lock(&self.0).write(bytes)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
+        assert_eq!(first, again, "{how}; compare the traces of `run --trace`");
     }
 }
 

@@ -4,7 +4,6 @@
 
 mod application;
 mod cli;
-mod conformance;
 mod determinism;
 mod exhaustive;
 mod failed_sync;

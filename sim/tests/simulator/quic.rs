@@ -2,6 +2,7 @@
 
 use core::pin::pin;
 use core::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError, Endpoint, VarInt};
 use rivven_sim::faults::{Fault, FaultKind};
@@ -9,8 +10,6 @@ use rivven_sim::quic::{Network, provider};
 use rivven_sim::runtime::lock::lock;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
-
-use crate::determinism::Text;
 
 #[path = "../../examples/quic_echo.rs"]
 #[expect(dead_code, reason = "its `main` belongs to the program")]
@@ -214,4 +213,18 @@ fn custom_tls_configurations_are_deterministic() {
 #[should_panic(expected = "power-loss is not a datagram fault")]
 fn fault_that_does_not_apply_to_datagrams_is_rejected() {
     let _ = Network::new(1, ["server"]).with_fault(0..1, Fault::PowerLoss { node: 1 });
+}
+
+/// A trace as text, in memory.
+#[derive(Clone, Default)]
+struct Text(Arc<Mutex<Vec<u8>>>);
+
+impl std::io::Write for Text {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        lock(&self.0).write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }

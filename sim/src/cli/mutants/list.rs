@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::WorldKind;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::cli::read;
 
@@ -40,6 +41,9 @@ pub(super) struct Mutant {
     /// Rules that are not checked, so that later checkers can show what they find.
     #[serde(default)]
     pub(super) ignore: Vec<String>,
+    /// Has no effect: the witness is the regression test.
+    #[serde(default, rename = "regression")]
+    _regression: IgnoredAny,
 }
 
 impl Mutant {

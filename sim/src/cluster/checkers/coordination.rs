@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
-use rivven_cluster::kv::{Entry, Page, Range, SYSTEM_KEYS, Transacted};
+use rivven_cluster::kv::{Entry, Range, SYSTEM_KEYS, Transacted};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
 use rivven_cluster::primitives::to_u64;
@@ -24,7 +24,7 @@ use rivven_cluster::wire::codec;
 use super::Rule;
 use super::leases::{Leases, Renewed};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
-use super::transactions::{Applied, Found, Times, Transactions};
+use super::transactions::{Applied, Transactions};
 use super::watches::{Watched, Watches};
 use super::{Verdict, groups};
 use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
@@ -40,25 +40,7 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub enum Observation {
     /// A transaction was executed.
-    Transacted {
-        /// The answer.
-        done: Transacted,
-        /// Time when the client first sent it.
-        called: u64,
-        /// Time when the client got the answer.
-        returned: u64,
-    },
-    /// Keys were read.
-    Scanned {
-        /// The keys.
-        range: Range,
-        /// The answer.
-        page: Page,
-        /// Time when the client first sent the query.
-        called: u64,
-        /// Time when the client got the answer.
-        returned: u64,
-    },
+    Transacted(Transacted),
     /// A watch was answered.
     Watched(Watched),
     /// A watch could not continue, because the history lacks its position.
@@ -68,17 +50,6 @@ pub enum Observation {
         /// Its position.
         after: LogIndex,
         /// Last index of the longest log by then.
-        until: LogIndex,
-    },
-    /// Keys were read by a request whose result has no index.
-    Read {
-        /// The keys.
-        range: Range,
-        /// The result.
-        found: Found,
-        /// Highest commit index when the client sent the request.
-        from: LogIndex,
-        /// Last index of the longest log when it got the result.
         until: LogIndex,
     },
     /// A command of a session was executed.
@@ -129,18 +100,15 @@ pub struct Coordination {
 }
 
 impl Observation {
-    /// Returns the lowest and the highest index that it refers to.
-    fn indexes(&self) -> (LogIndex, LogIndex) {
-        let index = match self {
-            Observation::Read { from, until, .. } => return (*from, *until),
-            Observation::Transacted { done, .. } => done.at,
-            Observation::Scanned { page, .. } => page.at,
+    /// Returns the index that it refers to.
+    fn index(&self) -> LogIndex {
+        match self {
+            Observation::Transacted(done) => done.at,
             Observation::Watched(watched) => watched.after,
             Observation::Compacted { after, .. } => *after,
             Observation::Executed { session, .. } | Observation::Relies { session, .. } => *session,
             Observation::Held(tenure) => tenure.token,
-        };
-        (index, index)
+        }
     }
 }
 
@@ -244,38 +212,22 @@ impl Coordination {
 
     /// Records what a client has learned.
     pub fn observed(&mut self, observation: Observation) {
-        let (from, until) = observation.indexes();
-        if let Some((lost, last)) = self.lost.as_mut().filter(|(_, last)| from <= *last) {
-            // Either branch may have answered a read that was in flight at the loss.
-            if until <= *last {
-                lost.observed(observation);
-            }
-            return;
+        if let Some((lost, _)) = self.lost.as_mut().filter(|(_, last)| observation.index() <= *last) {
+            return lost.observed(observation);
         }
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
             Observation::Held(_) => Rule::MutualExclusion,
             Observation::Relies { .. } => Rule::Leases,
-            Observation::Transacted { .. }
-            | Observation::Scanned { .. }
-            | Observation::Read { .. }
-            | Observation::Executed { .. } => Rule::Transactions,
+            Observation::Transacted(_) | Observation::Executed { .. } => Rule::Transactions,
         };
         *self.observations.entry(rule).or_default() += 1;
         match observation {
-            Observation::Transacted { done, called, returned } => {
-                self.transactions.transacted(done, Times { called, returned });
-            }
-            Observation::Scanned { range, page, called, returned } => {
-                self.transactions.scanned(range, page, Times { called, returned });
-            }
+            Observation::Transacted(done) => self.transactions.transacted(done),
             Observation::Watched(watched) => self.watches.watched(watched),
             Observation::Executed { .. } => {}
             Observation::Held(tenure) => self.locks.held(tenure),
             Observation::Compacted { range, after, until } => self.watches.compacted(range, after, until),
-            Observation::Read { range, found, from, until } => {
-                self.transactions.read(range, found, (from, until))
-            }
             Observation::Relies { session, until } => self.leases.relies(session, until),
         }
     }
@@ -297,8 +249,8 @@ impl Coordination {
         self.leases.lifetimes()
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = (&Bytes, &Entry)> + Clone {
-        self.transactions.keys()
+    pub(super) fn transactions(&self) -> &Transactions {
+        &self.transactions
     }
 
     /// Returns all changes of the keys, in the order of the log.

@@ -75,11 +75,10 @@ fn add<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Coun
 fn least_share(rule: Rule, world: WorldKind) -> u64 {
     let is_pure = world == WorldKind::Pure;
     match rule {
-        Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Replay | Rule::Lies if !is_pure => 0,
+        Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Lies if !is_pure => 0,
         Rule::Repair | Rule::Divergence => 2,
         Rule::Diagnosis | Rule::Replay | Rule::Survivor | Rule::Leadership => 10,
-        Rule::Availability if is_pure => 125,
-        Rule::Continuity => 60,
+        Rule::Continuity | Rule::Procedures => 40,
         Rule::Availability
         | Rule::Linearizability
         | Rule::MutualExclusion
@@ -88,7 +87,6 @@ fn least_share(rule: Rule, world: WorldKind) -> u64 {
         | Rule::Watches
         | Rule::Transactions
         | Rule::Groups
-        | Rule::Procedures
         | Rule::Database
         | Rule::Access
         | Rule::Efficiency

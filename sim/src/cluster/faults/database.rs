@@ -28,7 +28,9 @@ pub fn add_database(
     // Only a snapshot in memory can be unreadable.
     let is_in_memory = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
     let is_in_memory = is_in_memory || shape.has_default_methods || shape.program == Program::Map;
-    if !stream.chance(1, 3) || is_in_memory || shape.is_large() {
+    // Few runs lose their quorum, and a database makes that much harder.
+    let thirds = if faults.iter().any(is_loss) { 2 } else { 1 };
+    if !stream.chance(thirds, 3) || is_in_memory || shape.is_large() {
         return;
     }
     let journal_bytes = *pick(stream, &[0, 0, 2000, 1 << 30]);
@@ -96,12 +98,15 @@ pub fn add_scarcity(
     if kind == Kind::Short && limits.journal_bytes == 0 && faults.iter().all(|window| window.id < 1000) {
         Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
     }
-    let is_loss = |window: &&Window| matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore);
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
-        faults.iter().find(is_loss)
+        faults.iter().find(|window| is_loss(window))
     {
         Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).fetch_at(node, begins);
     }
+}
+
+fn is_loss(window: &Window) -> bool {
+    matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore)
 }
 
 impl Plan<'_> {

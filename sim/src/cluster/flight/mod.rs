@@ -11,13 +11,13 @@
 
 pub mod branch;
 
-use rivven_cluster::flight::{Difference, Flight, Player, Reason, StandIn, Step};
+use rivven_cluster::flight::{Difference, Flight, FlightError, Player, Reason, StandIn, Step};
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Input, Node, Output, Peer};
 use rivven_cluster::time::Instant;
 
-use crate::cluster::world::caught;
 use crate::kit::report::NodeView;
+use crate::kit::runtime::panics::caught;
 use crate::kit::trace::{Record, Trace};
 
 /// How a replay ended.
@@ -58,6 +58,12 @@ impl Played {
             matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedOutside);
         is_same && self.unsaid == 0
     }
+}
+
+/// Calls [`Flight::decode`], which is large and would otherwise be compiled for each caller.
+#[inline(never)]
+pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
+    Flight::decode(bytes)
 }
 
 /// Replays a flight from its beginning to its end.

@@ -1,11 +1,9 @@
-//! Observes runs: coverage marks, and recordings of nodes.
+//! Observes runs: coverage marks, and the features that meet.
 
 pub mod coverage;
 #[cfg(feature = "cluster")]
 pub mod features;
 pub(crate) mod questions;
-#[cfg(feature = "cluster")]
-pub mod recording;
 
 // The path in earlier releases.
 #[doc(hidden)]

@@ -5,14 +5,14 @@
 //!
 //! | Kind | Description | Per 1,000 pure seeds | Per 1,000 turmoil seeds |
 //! |---|---|---|---|
-//! | short | about 8 s of faults; one in twelve then idles for 17 s, and restarts all nodes | 419 | 330 |
-//! | lasting | a short run after which a minority stays slow, full, hung, replaying, cut off or down, often as the leader | 200 | 100 |
-//! | graceful | a rolling restart, an upgrade or a change of size, and some leadership transfers, without any fault | 90 | 140 |
-//! | long | about 41 s of faults, and recovery phases of full length | 10 | 20 |
-//! | operation | about 20 s of faults, with a cluster operation | 90 | 110 |
-//! | maintenance | a short run with one kind of maintenance | 140 | 200 |
-//! | everything | a short run with all workloads, constant reassignments and three kinds of maintenance | 10 | 30 |
-//! | redb | a short run on redb | 40 | 70 |
+//! | short | about 8 s of faults; one in twelve then idles for 17 s, and restarts all nodes | 620 | 330 |
+//! | lasting | a short run after which a minority stays slow, full, hung, replaying, cut off or down, often as the leader | 110 | 100 |
+//! | graceful | a rolling restart, an upgrade or a change of size, and some leadership transfers, without any fault | 55 | 140 |
+//! | long | about 41 s of faults, and recovery phases of full length | 5 | 20 |
+//! | operation | about 20 s of faults, with a cluster operation | 75 | 110 |
+//! | maintenance | a short run with one kind of maintenance | 100 | 200 |
+//! | everything | a short run with all workloads, constant reassignments and three kinds of maintenance | 6 | 30 |
+//! | redb | a short run on redb | 28 | 70 |
 //! | large | 20 to 30 nodes, 1,500 to 3,000 partitions, or 100,000 to 300,000 log entries | 1 | 0 |
 //!
 //! Independently of its kind, a run has a [`Scale`]. In the pure world, seeds below 4 are always long.
@@ -69,15 +69,15 @@ impl Scale {
 
 /// Number of runs of each kind in a thousand.
 const PURE: [(Kind, u64); 9] = [
-    (Kind::Short, 419),
-    (Kind::Lasting, 200),
-    (Kind::Graceful, 90),
-    (Kind::Long, 10),
-    (Kind::Operation, 90),
-    (Kind::Redb, 40),
+    (Kind::Short, 620),
+    (Kind::Lasting, 110),
+    (Kind::Graceful, 55),
+    (Kind::Long, 5),
+    (Kind::Operation, 75),
+    (Kind::Redb, 28),
     (Kind::Large, 1),
-    (Kind::Maintenance, 140),
-    (Kind::Everything, 10),
+    (Kind::Maintenance, 100),
+    (Kind::Everything, 6),
 ];
 /// The same for the turmoil world, which has no large clusters.
 const TURMOIL: [(Kind, u64); 8] = [

@@ -36,7 +36,7 @@ pub struct Copy {
 /// # Errors
 ///
 /// The error that the operator gets.
-pub fn recover(storage: &mut impl Storage, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+pub fn recover(storage: &mut dyn Storage, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
     let durable = storage.recover()?;
     let survivor = durable.survive_at(owner.node, wall)?;
     storage.write(&survivor.batch)?;

@@ -230,7 +230,7 @@ impl Operator {
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
         self.actor.claim(meanwhile, (token.id(), welcome.node), |(id, node), state| {
-            Some(state.tokens.as_ref()?.by_id.get(id).is_some_and(|token| token.admitted.contains(node)))
+            Some(state.tokens.as_ref()?.token(id).is_some_and(|token| token.admitted.contains(&node.value())))
         });
         Ok(welcome)
     }

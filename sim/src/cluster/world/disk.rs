@@ -16,7 +16,7 @@ use rivven_cluster::time::WallSeconds;
 
 use super::decay::Decay;
 use super::listing::Listing;
-use super::stored::{Image, InterruptedWrite, Stored, StoredDisk};
+use super::stored::{Image, InterruptedWrite, StoredDisk};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
@@ -34,7 +34,7 @@ enum LogDisk {
     /// Models the contract of a store: each batch is stored whole or not at all.
     Batches(Box<BatchDisk>),
     /// A production store, on a medium that tears, corrupts and misdirects writes.
-    Stored(Box<dyn Stored>),
+    Stored(Box<StoredDisk>),
 }
 
 #[derive(Clone, Default)]
@@ -82,8 +82,8 @@ impl NodeDisk {
             #[cfg(not(feature = "cluster"))]
             Store::Redb => unreachable!("an application runs on the segment log"),
             #[cfg(feature = "cluster")]
-            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::<Device>::empty())),
-            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::<SimFolder>::empty())),
+            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::on(Device::default()))),
+            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::on(SimFolder::default()))),
         };
         NodeDisk { log, database: DatabaseDisk::default() }
     }
@@ -203,7 +203,7 @@ impl NodeDisk {
         if let LogDisk::Stored(disk) = &mut self.log {
             disk.settle();
         }
-        if let Some((damage, _)) = self.stored().and_then(Stored::snapshots) {
+        if let Some((damage, _)) = self.stored().and_then(StoredDisk::snapshots) {
             damage.complete_save();
         }
     }
@@ -308,7 +308,7 @@ impl NodeDisk {
         }
     }
 
-    fn stored(&mut self) -> Option<&mut dyn Stored> {
+    fn stored(&mut self) -> Option<&mut StoredDisk> {
         match &mut self.log {
             LogDisk::Batches(_) => None,
             LogDisk::Stored(disk) => Some(disk.as_mut()),
@@ -317,7 +317,7 @@ impl NodeDisk {
 
     /// Lets an idle store do a part of its maintenance. Returns whether there may be more to do.
     pub(super) fn tidy(&mut self) -> bool {
-        self.stored().is_some_and(Stored::tidy)
+        self.stored().is_some_and(StoredDisk::tidy)
     }
 
     /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
@@ -330,7 +330,7 @@ impl NodeDisk {
 
     /// Does the same as [`Storage::regains_room`].
     pub(super) fn regains_room(&mut self) -> bool {
-        self.stored().is_some_and(Stored::regains_room)
+        self.stored().is_some_and(StoredDisk::regains_room)
     }
 
     /// Does the same as [`Storage::upkeep`].
@@ -391,14 +391,14 @@ impl NodeDisk {
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
     pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
         self.stored()
-            .and_then(Stored::snapshots)
+            .and_then(StoredDisk::snapshots)
             .and_then(|(damage, folder)| damage.strike(folder, pick))
             .is_some()
     }
 
     /// Records that the node has reported the repair.
     pub(super) fn has_repaired_snapshot(&mut self, index: LogIndex) {
-        if let Some((damage, _)) = self.stored().and_then(Stored::snapshots) {
+        if let Some((damage, _)) = self.stored().and_then(StoredDisk::snapshots) {
             damage.repaired(index);
         }
     }

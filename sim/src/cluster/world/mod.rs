@@ -7,6 +7,8 @@
 mod database;
 mod decay;
 mod disk;
+#[cfg(feature = "cluster")]
+mod flights;
 pub(crate) mod hosts;
 pub(crate) mod identities;
 mod listing;

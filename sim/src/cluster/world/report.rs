@@ -7,7 +7,6 @@ use std::io::Write;
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::Coverage;
-use crate::cluster::observe::recording::Recordings;
 use crate::cluster::releases::Release;
 use crate::kit::faults::Effects;
 use crate::kit::report::SharedPicture;
@@ -23,8 +22,6 @@ pub struct Options {
     pub picture: Option<SharedPicture>,
     /// Skips the trace and its hash, which sweeps do not need.
     pub is_untraced: bool,
-    /// Receives the inputs and outputs of each process of the turmoil world, if set.
-    pub recordings: Option<Recordings>,
     /// Earlier release that the nodes of the pure world run before their upgrade, if set.
     pub release: Option<Release>,
 }

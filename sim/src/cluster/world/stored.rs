@@ -28,17 +28,22 @@ use crate::cluster::storage::offline::{self, Copy, Held};
 use crate::cluster::storage::resumed::with_batches;
 
 /// The simulated medium that holds a store: a block device or a folder.
-pub(super) trait Medium: Default + Send {
-    type Store: Storage;
-
+pub(super) trait Medium: Send {
     /// Opens the store for a process and reads the durable state. The folder sets a damaged store aside.
-    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Self::Store, Durable), StorageError>;
+    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError>;
     /// Returns the medium if it is a folder.
     fn folder(&self) -> Option<&SimFolder> {
         None
     }
     /// Opens the store as the command of an operator does, without reading it.
-    fn open_offline(&self, owner: &Owner) -> Result<Self::Store, StorageError>;
+    fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError>;
+    /// Does the same as [`offline::copy`].
+    fn copy(
+        &self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+        durable: Durable,
+    ) -> Result<Copy, BackupError>;
     /// Restores a backup to the empty medium, as the command of an operator does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
     fn set_aside(&self) -> Result<(), StorageError>;
@@ -50,52 +55,6 @@ pub(super) trait Medium: Default + Send {
     fn rot(&self, random: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
-}
-
-/// A store on its medium, without their types.
-pub(super) trait Stored: Send {
-    /// Does the same as [`offline::recover`].
-    fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError>;
-    /// Does the same as [`offline::copy`].
-    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError>;
-    /// Does the same as [`offline::restore`].
-    fn restore(
-        &mut self,
-        owner: &Owner,
-        copy: (&Copy, Option<&state_machine::Stored>),
-        wall: WallSeconds,
-    ) -> Result<Held, BackupError>;
-    /// Reads the durable state while no process runs.
-    fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
-    fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
-    fn set_aside(&mut self) -> Result<(), StorageError>;
-    /// Starts to write a batch. If the disk `is_late`, it begins only when the result is due, so that a snapshot that is saved
-    /// meanwhile comes first.
-    fn submit(&mut self, batch: WriteBatch, is_late: bool);
-    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
-    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError>;
-    fn settle(&mut self);
-    fn tidy(&mut self) -> bool;
-    fn regains_room(&mut self) -> bool;
-    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult;
-    /// Completes a task of a store that has decayed, and looks whether it is sound again.
-    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult);
-    fn close(&mut self);
-    fn folder(&self) -> Option<&SimFolder>;
-    fn listing(&self) -> &Listing;
-    fn aim(&mut self, owner: &Owner, batch: (PartitionId, Offset), is_hole: bool) -> Option<Decay>;
-    fn decay(&mut self, decay: Decay);
-    /// Returns the damage to the snapshots of a segment log, with its folder.
-    fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)>;
-    fn complete(&mut self) -> Result<(), StorageError>;
-    fn is_busy(&self) -> bool;
-    fn is_renaming(&self) -> bool;
-    fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite;
-    fn image(&self) -> Image;
-    fn replace(&mut self, image: Image);
-    fn rot(&mut self, random: &mut Stream) -> u64;
-    fn disk_faults(&self) -> DiskFaults;
-    fn set_disk_faults(&mut self, disk_faults: DiskFaults);
 }
 
 /// What happened to the write in progress when the process ended.
@@ -110,9 +69,9 @@ pub(super) enum InterruptedWrite {
     Lost { shows: bool },
 }
 
-pub(super) struct StoredDisk<M: Medium> {
-    medium: M,
-    store: Option<M::Store>,
+pub(super) struct StoredDisk {
+    medium: Box<dyn Medium>,
+    store: Option<Box<dyn Storage>>,
     in_flight: Option<Result<(), StorageError>>,
     /// A batch that the disk has not begun to write.
     late: Option<WriteBatch>,
@@ -123,17 +82,16 @@ pub(super) struct StoredDisk<M: Medium> {
     listing: Listing,
 }
 
-impl<M: Medium> StoredDisk<M> {
-    pub(super) fn empty() -> StoredDisk<M> {
-        let (medium, listing) = Default::default();
+impl StoredDisk {
+    pub(super) fn on(medium: impl Medium + 'static) -> StoredDisk {
         StoredDisk {
-            medium,
+            medium: Box::new(medium),
             store: None,
             in_flight: None,
             late: None,
             is_set_aside: false,
             failure: None,
-            listing,
+            listing: Listing::default(),
         }
     }
 
@@ -155,32 +113,37 @@ impl<M: Medium> StoredDisk<M> {
     /// Changes the store, unless an earlier change has failed.
     fn change<T>(
         &mut self,
-        change: impl FnOnce(&mut M::Store) -> Result<T, StorageError>,
+        change: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let result = self.failure.clone().map_or_else(|| change(self.store()), Err);
         result.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    fn store(&mut self) -> &mut M::Store {
-        self.store.as_mut().expect("a running process has opened its store")
+    fn store(&mut self) -> &mut dyn Storage {
+        self.store.as_deref_mut().expect("a running process has opened its store")
     }
-}
 
-impl<M: Medium> Stored for StoredDisk<M> {
-    fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
-        let held = offline::recover(&mut self.medium.open_offline(owner)?, owner, wall);
+    /// Does the same as [`offline::recover`].
+    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+        let held = offline::recover(self.medium.open_offline(owner)?.as_mut(), owner, wall);
         self.end_command();
         held
     }
 
-    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError> {
+    /// Does the same as [`offline::copy`].
+    pub(super) fn back_up(
+        &mut self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+    ) -> Result<Copy, BackupError> {
         let durable = self.read_all(owner)?;
-        let copy = offline::copy((&mut self.medium.open_offline(owner)?, machine), owner, durable);
+        let copy = self.medium.copy(owner, machine, durable);
         self.end_command();
         copy
     }
 
-    fn restore(
+    /// Does the same as [`offline::restore`].
+    pub(super) fn restore(
         &mut self,
         owner: &Owner,
         copy: (&Copy, Option<&state_machine::Stored>),
@@ -191,13 +154,14 @@ impl<M: Medium> Stored for StoredDisk<M> {
         held
     }
 
-    fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+    /// Reads the durable state while no process runs.
+    pub(super) fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         let durable = self.medium.open_offline(owner)?.recover();
         self.medium.settle();
         durable
     }
 
-    fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+    pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         if let Some(folder) = self.medium.folder() {
             close_fatal_holes(folder, &mut self.listing, owner);
         }
@@ -221,7 +185,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
         Ok(durable)
     }
 
-    fn set_aside(&mut self) -> Result<(), StorageError> {
+    pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
         self.store = None;
         self.is_set_aside = true;
         self.medium.set_aside()?;
@@ -229,44 +193,46 @@ impl<M: Medium> Stored for StoredDisk<M> {
         Ok(())
     }
 
-    fn submit(&mut self, batch: WriteBatch, is_late: bool) {
+    /// Starts to write a batch. If the disk `is_late`, it begins only when the result is due, so that a snapshot that is saved
+    /// meanwhile comes first.
+    pub(super) fn submit(&mut self, batch: WriteBatch, is_late: bool) {
         self.late = Some(batch);
         if !is_late {
             self.catch_up();
         }
     }
 
-    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+    pub(super) fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         self.catch_up();
         self.store().read(read)
     }
 
-    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.store().save(snapshot)?;
         self.listing.snapshots.begin_save(snapshot.at);
         Ok(())
     }
 
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.medium.settle();
     }
 
-    fn complete(&mut self) -> Result<(), StorageError> {
+    pub(super) fn complete(&mut self) -> Result<(), StorageError> {
         self.catch_up();
         self.medium.settle();
         self.in_flight.take().unwrap_or(Ok(()))
     }
 
-    fn tidy(&mut self) -> bool {
-        self.change(Storage::tidy).unwrap_or(false)
+    pub(super) fn tidy(&mut self) -> bool {
+        self.change(|store| store.tidy()).unwrap_or(false)
     }
 
-    fn regains_room(&mut self) -> bool {
+    pub(super) fn regains_room(&mut self) -> bool {
         self.catch_up();
         self.failure.is_none() && self.store().regains_room()
     }
 
-    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
+    pub(super) fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
         // A fault that hits once is meant for a write of the node.
         if (DiskFaults { drops_pages: false, ..self.medium.disk_faults() }) != DiskFaults::default() {
             return UpkeepResult::Declined;
@@ -275,7 +241,8 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.change(|store| store.upkeep(task)).unwrap_or(UpkeepResult::Declined)
     }
 
-    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+    /// Completes a task of a store that has decayed, and looks whether it is sound again.
+    pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
         let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
         folder.settle();
         if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
@@ -291,21 +258,21 @@ impl<M: Medium> Stored for StoredDisk<M> {
         }
     }
 
-    fn close(&mut self) {
-        if self.store.is_some() && self.complete().is_ok() && self.change(Storage::finish).is_ok() {
+    pub(super) fn close(&mut self) {
+        if self.store.is_some() && self.complete().is_ok() && self.change(|store| store.finish()).is_ok() {
             self.medium.settle();
         }
     }
 
-    fn folder(&self) -> Option<&SimFolder> {
+    pub(super) fn folder(&self) -> Option<&SimFolder> {
         self.medium.folder()
     }
 
-    fn listing(&self) -> &Listing {
+    pub(super) fn listing(&self) -> &Listing {
         &self.listing
     }
 
-    fn aim(
+    pub(super) fn aim(
         &mut self,
         owner: &Owner,
         (partition, from): (PartitionId, Offset),
@@ -315,7 +282,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
         Decay::aim(self.medium.folder()?, &self.listing, owner, partition, batches.first()?, is_hole)
     }
 
-    fn decay(&mut self, decay: Decay) {
+    pub(super) fn decay(&mut self, decay: Decay) {
         for &(partition, from) in &decay.lost {
             let batches =
                 self.read(&Read { partition, from, until: from.next(), bytes: 0 }).unwrap_or_default();
@@ -326,19 +293,20 @@ impl<M: Medium> Stored for StoredDisk<M> {
         }
     }
 
-    fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)> {
+    /// Returns the damage to the snapshots of a segment log, with its folder.
+    pub(super) fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)> {
         Some((&mut self.listing.snapshots, self.medium.folder()?))
     }
 
-    fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.in_flight.is_some() || self.late.is_some()
     }
 
-    fn is_renaming(&self) -> bool {
+    pub(super) fn is_renaming(&self) -> bool {
         self.medium.is_renaming()
     }
 
-    fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
         if self.store.is_some() {
             self.catch_up();
         }
@@ -353,48 +321,64 @@ impl<M: Medium> Stored for StoredDisk<M> {
         }
     }
 
-    fn image(&self) -> Image {
+    pub(super) fn image(&self) -> Image {
         self.medium.image()
     }
 
-    fn replace(&mut self, image: Image) {
+    pub(super) fn replace(&mut self, image: Image) {
         self.is_set_aside &= !image.is_empty();
         self.listing = Listing::new(!image.is_empty());
         self.medium.replace(image);
     }
 
-    fn rot(&mut self, random: &mut Stream) -> u64 {
+    pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
         self.medium.rot(random)
     }
 
-    fn disk_faults(&self) -> DiskFaults {
+    pub(super) fn disk_faults(&self) -> DiskFaults {
         self.medium.disk_faults()
     }
 
-    fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
+    pub(super) fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
         self.medium.set_disk_faults(disk_faults);
     }
 }
 
 #[cfg(feature = "cluster")]
-impl Medium for Device {
-    type Store = RedbStorage;
+fn open_redb(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
+    let device = device.attach();
+    let place = format!("the disk of node {}", owner.node);
+    device.make(&place, owner)?;
+    RedbStorage::open_backend(device, &place, owner)
+}
 
-    fn open(&self, owner: &Owner, _: &Listing) -> Result<(RedbStorage, Durable), StorageError> {
+fn open_segments(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+    SegmentStorage::open_sized(folder, owner, owner.node.value(), SEGMENT_BYTES)
+}
+
+#[cfg(feature = "cluster")]
+impl Medium for Device {
+    fn open(&self, owner: &Owner, _: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         let mut store = self.open_offline(owner)?;
         let durable = store.recover()?;
         Ok((store, durable))
     }
 
-    fn open_offline(&self, owner: &Owner) -> Result<RedbStorage, StorageError> {
-        let device = self.attach();
-        let place = format!("the disk of node {}", owner.node);
-        device.make(&place, owner)?;
-        RedbStorage::open_backend(device, &place, owner)
+    fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError> {
+        Ok(Box::new(open_redb(self, owner)?))
+    }
+
+    fn copy(
+        &self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+        durable: Durable,
+    ) -> Result<Copy, BackupError> {
+        offline::copy((&mut open_redb(self, owner)?, machine), owner, durable)
     }
 
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
-        backup.restore(&mut self.open_offline(owner)?)
+        backup.restore(&mut open_redb(self, owner)?)
     }
 
     fn set_aside(&self) -> Result<(), StorageError> {
@@ -439,23 +423,17 @@ impl Medium for Device {
 }
 
 impl Medium for SimFolder {
-    type Store = SegmentStorage<SimFolder>;
-
     fn folder(&self) -> Option<&SimFolder> {
         Some(self)
     }
 
-    fn open(
-        &self,
-        owner: &Owner,
-        listing: &Listing,
-    ) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
+    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         self.forget_lack_of_room();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         if listing.has_decayed() && !has_forgotten(&resumed) {
-            return Ok((store, listing.complete(resumed)));
+            return Ok((Box::new(store), listing.complete(resumed)));
         }
         match with_batches(resumed, self.attach(), owner) {
             // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
@@ -463,19 +441,27 @@ impl Medium for SimFolder {
                 store.verify_at_next_start();
                 drop(store);
                 let (store, resumed) = open_or_quarantine(&self.attach(), open)?;
-                Ok((store, with_batches(resumed, self.attach(), owner)?))
+                Ok((Box::new(store), with_batches(resumed, self.attach(), owner)?))
             }
-            durable => Ok((store, durable?)),
+            durable => Ok((Box::new(store), durable?)),
         }
     }
 
-    fn open_offline(&self, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
-        SegmentStorage::open_sized(self.attach(), owner, owner.node.value(), SEGMENT_BYTES)
+    fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError> {
+        Ok(Box::new(open_segments(self.attach(), owner)?))
+    }
+
+    fn copy(
+        &self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+        durable: Durable,
+    ) -> Result<Copy, BackupError> {
+        offline::copy((&mut open_segments(self.attach(), owner)?, machine), owner, durable)
     }
 
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
-        let open = |folder| SegmentStorage::open_sized(folder, owner, owner.node.value(), SEGMENT_BYTES);
-        backup.restore_to(&self.attach(), open)
+        backup.restore_to(&self.attach(), |folder| open_segments(folder, owner))
     }
 
     fn set_aside(&self) -> Result<(), StorageError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Reply};
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -12,11 +12,10 @@ use super::fleet::Fleet;
 use super::host::address;
 use super::marks::Mark;
 use super::requests::is_revoked;
+use crate::cluster::checkers::model::tokens::{Change, JoiningNode, Key};
 use crate::components::envelope::{self, ENROLL, MARK};
 
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
-
-type Key = [u8; 32];
 
 /// The neutral element of Ed25519. With this key, one constant signs every statement, so the world needs no signer.
 const TOKEN: Key = {
@@ -24,22 +23,6 @@ const TOKEN: Key = {
     key[0] = 1;
     key
 };
-
-#[derive(Clone, Debug, Serialize)]
-struct JoiningNode {
-    token: Key,
-    key: Key,
-    address: PeerName,
-    replaces: Option<NodeId>,
-}
-
-#[derive(Debug, Serialize)]
-enum Change {
-    Create { key: Key, authority: [u8; 20], uses: u32, lifetime: Duration },
-    Revoke(&'static str),
-    Admit(NodeId, JoiningNode),
-    Certify(NodeId, Vec<u8>),
-}
 
 #[derive(Debug, Serialize)]
 enum Request {
@@ -103,12 +86,12 @@ impl Tokens {
 }
 
 fn draw(fleet: &mut Fleet, host: u64) -> Request {
-    let node = fleet.draw_node();
+    let node = fleet.draw_node().value();
     let (key, replaces) =
         ([fleet.pick(&[1, 1, 1, 1, 2, 3]); 32], fleet.pick(&[None, Some(node), Some(node)]));
-    let newcomer = JoiningNode { token: TOKEN, key, address: address(host), replaces };
+    let newcomer = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
     match fleet.draws.below(40) {
-        0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]))),
+        0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]).to_owned())),
         1 => Request::Change(Change::Admit(node, newcomer)),
         2 | 3 => Request::Change(Change::Certify(node, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])])),
         4 => Request::Tokens,

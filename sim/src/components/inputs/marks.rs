@@ -5,6 +5,7 @@ use crate::cluster::observe::coverage::marks;
 marks! {
     NameAccepted "a name was accepted",
     Redacted "a secret was redacted",
+    CredentialsRefused "damaged credentials were refused",
     Granted "a restricted client was given a range of keys",
     SettingsAccepted "settings were accepted",
     FrameTooLong "a frame was too long",

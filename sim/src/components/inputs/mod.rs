@@ -3,6 +3,7 @@
 //! Each verdict is compared with an independent statement of its rule: valid input is accepted and survives a round
 //! trip, and invalid input is refused. A cluster of one node receives the changes of the policy, and records the flights.
 
+mod credentials;
 mod flights;
 mod grants;
 mod marks;
@@ -22,13 +23,14 @@ use crate::kit::runtime::panics::caught;
 type Check = fn(&mut Stream, &mut Counts);
 
 /// The checks, each with its name and the number of its cases in a seed.
-const CHECKS: [(&str, u64, Check); 7] = [
+const CHECKS: [(&str, u64, Check); 8] = [
     ("names", 40, names::check),
     ("secrets", 8, secrets::check),
     ("grants", 40, grants::check),
     ("settings", 8, settings::check),
     ("primitives", 1, primitives::check),
     ("policy", 1, policy::check),
+    ("credentials", 1, credentials::check),
     ("flights", 1, flights::check),
 ];
 

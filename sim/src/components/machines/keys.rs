@@ -1,20 +1,21 @@
-//! A model of the key-value store that never forgets a change.
+//! Draws commands and queries of the key-value store, and compares their results with its model.
 
 use bytes::Bytes;
 use rivven_cluster::StateMachine;
+use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    self, Answer, Changes, Command, Operation, Outcome, Page, Query, Range, Refusal, Scan, Test, Transacted,
-    Transaction,
+    self, Answer, Changes, Command, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, Test,
+    Transacted, Transaction,
 };
-use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
 
 use super::marks::Mark;
+use crate::cluster::checkers::transactions::{Applied, Model, agrees};
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -29,21 +30,9 @@ const EXACT_SCANS: u16 = 6;
 pub(super) struct Keys {
     names: Vec<Bytes>,
     values: Vec<Bytes>,
-    current: SortedMap<Bytes, Bytes>,
-    holders: SortedMap<Bytes, LogIndex>,
-    writes: Vec<Write>,
-    /// Index of the first transaction.
-    history_start: Option<LogIndex>,
+    model: Model,
     /// Index at which a session last ended.
     last_end: LogIndex,
-    hides_system: bool,
-}
-
-#[derive(PartialEq)]
-struct Write {
-    at: LogIndex,
-    key: Bytes,
-    value: Option<Bytes>,
 }
 
 impl Keys {
@@ -92,91 +81,44 @@ impl Keys {
 
     /// Draws the index of a recent write since the history began.
     fn draw_index(&self, draws: &mut Stream) -> Option<LogIndex> {
-        Some(self.writes.iter().nth_back(below(draws, 10))?.at.max(self.history_start?))
+        Some(self.model.changes.iter().nth_back(below(draws, 10))?.at.max(self.model.first?.at))
     }
 
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        self.hides_system |= context.feature_level >= kv::SYSTEM_KEYS;
-        if let Ok(Command::Put { key, value }) = codec::decode(command) {
+        let applied = Applied { at: context.index, session: context.session, level: context.feature_level };
+        if let Ok(put @ Command::Put { .. }) = codec::decode(command) {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
-            return self.put(context, &key, &value, false);
+            return self.model.execute(applied, put);
         }
-        let Transaction { conditions, then, otherwise } =
-            codec::decode(&command[1..]).expect("a transaction");
-        let is_met = conditions
-            .iter()
-            .all(|(key, test)| self.current.get(key).cloned().map(Test::Value).as_ref() == Some(test));
-        let operations = if is_met { &then } else { &otherwise };
-        let holds = operations.iter().any(|it| matches!(it, Operation::Put { is_held: true, .. }));
-        let refusal = if context.feature_level < kv::TRANSACTIONS {
-            Some(Refusal::FeatureLevel { level: context.feature_level })
-        } else if then.len() > kv::OPERATIONS_MAX {
-            Some(Refusal::TooManyOperations)
-        } else {
-            (holds && context.session.is_none()).then_some(Refusal::NoSession)
-        };
+        let transaction: Transaction = codec::decode(&command[1..]).expect("a transaction");
         let result = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
+        let operations = self.model.branch(&transaction).to_vec();
         let reads_history =
             operations.iter().any(|it| matches!(it, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
             return;
         }
-        assert_eq!(result.as_ref().err(), refusal.as_ref(), "wrong refusal of a transaction");
-        let Ok(done) = result else { return };
-        assert_eq!((done.is_met, done.outcomes.len()), (is_met, operations.len()), "the wrong branch ran");
-        self.history_start.get_or_insert(context.index);
-        for step in operations.iter().zip(done.outcomes) {
-            match step {
-                (Operation::Put { key, value, is_held }, Outcome::Put(before)) => {
-                    assert!(
-                        before.map(|it| it.value).as_ref() == self.current.get(key),
-                        "wrong previous value"
-                    );
-                    self.put(context, key, value, *is_held);
+        let expected = self.model.transact(applied, transaction);
+        assert_eq!(result.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
+        let (Ok(done), Ok(mut expected)) = (result, expected) else { return };
+        for ((operation, found), expected) in
+            operations.iter().zip(&done.outcomes).zip(&mut expected.outcomes)
+        {
+            if let (Operation::Scan(scan @ Scan { at: Some(at), .. }), Outcome::Scanned(page)) =
+                (operation, found)
+            {
+                if context.feature_level >= EXACT_SCANS || *at >= self.last_end {
+                    self.check_page(scan, page);
                 }
-                (Operation::Delete(range), Outcome::Deleted(count)) => {
-                    let before = self.current.len();
-                    self.delete(context.index, |keys, key| keys.covers(range, key));
-                    assert_eq!(count, to_u64(before - self.current.len()), "wrong number of deleted keys");
-                }
-                (Operation::Scan(Scan { at: Some(at), .. }), Outcome::Scanned(_))
-                    if context.feature_level < EXACT_SCANS && *at < self.last_end => {}
-                (Operation::Scan(scan), Outcome::Scanned(page)) => self.check_page(scan, &page),
-                _ => panic!("an outcome does not match its operation"),
+                *expected = found.clone();
             }
         }
+        assert!(agrees(&done, &expected), "wrong outcomes of the transaction at {}", context.index);
     }
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
         self.last_end = at;
-        self.delete(at, |keys, key| keys.holders.get(key) == Some(&session));
-    }
-
-    fn put(&mut self, context: &Context, key: &Bytes, value: &Bytes, is_held: bool) {
-        // Sharing the drawn value keeps the memory of the model small.
-        let value = self.values.iter().find(|drawn| *drawn == value).expect("the value was drawn");
-        let lasting =
-            self.holders.remove(key).filter(|_| context.feature_level >= kv::INDEXES && is_system(key));
-        if let Some(holder) = lasting.or(context.session.filter(|_| is_held)) {
-            self.holders.insert(key.clone(), holder);
-        }
-        self.current.insert(key.clone(), value.clone());
-        self.writes.push(Write { at: context.index, key: key.clone(), value: Some(value.clone()) });
-    }
-
-    fn delete(&mut self, at: LogIndex, selects: impl Fn(&Keys, &Bytes) -> bool) {
-        let selected: Vec<Bytes> = self.current.keys().filter(|key| selects(self, key)).cloned().collect();
-        for key in selected {
-            self.current.remove(&key);
-            self.holders.remove(&key);
-            self.writes.push(Write { at, key, value: None });
-        }
-    }
-
-    fn covers(&self, range: &Range, key: &[u8]) -> bool {
-        let start =
-            || codec::decode_prefix::<Bytes>(&codec::encode(range)).expect("a range begins with a key").0;
-        range.contains(key) && (!self.hides_system || !is_system(key) || is_system(&start()))
+        self.model.session_ended(at, session);
     }
 
     pub(super) fn check_query(&self, draws: &mut Stream, machine: &dyn StateMachine, marks: &mut Counts) {
@@ -194,10 +136,15 @@ impl Keys {
             }
         }
         let count = Query::Count(scan.range.clone()).encode();
-        let expected = self.current.keys().filter(|key| self.covers(&scan.range, key)).count();
+        let expected = self.model.keys_in(&scan.range).count();
         assert_eq!(kv::decode_answer(&machine.query(&count)), Ok(Ok(expected)), "wrong count of {scan:?}");
 
-        let mut held: Vec<_> = self.holders.iter().map(|(key, session)| (*session, key.clone())).collect();
+        let mut held: Vec<_> = self
+            .model
+            .keys
+            .iter()
+            .filter_map(|(key, (entry, _))| Some((entry.session?, key.clone())))
+            .collect();
         held.sort();
         held.truncate(Knob::ScanKeys.or(kv::SCANNED_MAX));
         if let Some(last) = held.iter().position(|(_, key)| key.len() >= kv::SCANNED_BYTES_MAX) {
@@ -209,7 +156,7 @@ impl Keys {
 
     /// Checks a watch of each key.
     pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
-        if self.history_start.is_some_and(|start| start <= after) {
+        if self.model.first.is_some_and(|first| first.at <= after) {
             for name in NAMES {
                 self.check_watch(&Range::key(name), after, machine, marks);
             }
@@ -218,13 +165,17 @@ impl Keys {
 
     fn check_watch(&self, range: &Range, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
         let watch = Query::Watch { range: range.clone(), after };
-        let expected: Vec<_> =
-            self.writes.iter().filter(|it| it.at > after && self.covers(range, &it.key)).collect();
+        let expected: Vec<_> = self
+            .model
+            .changes
+            .iter()
+            .filter(|it| it.at > after && self.model.covers(range, &it.key))
+            .collect();
         assert!(
             expected.is_empty() || machine.waits_for(&watch.encode()).is_none(),
             "{watch:?} waits despite a change"
         );
-        let Changes { changes, until } =
+        let Changes { changes: found, until } =
             match kv::decode_answer(&machine.query(&watch.encode())).expect("changes") {
                 Ok(changes) => changes,
                 Err(Refusal::Compacted(compacted)) if after < compacted.kept => {
@@ -232,26 +183,26 @@ impl Keys {
                 }
                 Err(refusal) => panic!("{watch:?} was refused: {refusal}"),
             };
-        let found: Vec<_> = changes
-            .into_iter()
-            .map(|it| Write { at: it.at, key: it.key, value: it.after.map(|entry| entry.value) })
-            .collect();
         assert_eq!(found.is_empty(), expected.is_empty(), "whether {watch:?} returns no change");
-        assert!(
-            expected.into_iter().filter(|it| it.at <= until).eq(&found),
-            "{watch:?} misses or invents a change"
-        );
+        // A large answer leaves the earlier values out.
+        let effect = |it: &Change<Entry>| (it.at, it.key.clone(), it.after.clone());
+        let due = expected.into_iter().filter(|it| it.at <= until).map(effect);
+        assert!(due.eq(found.iter().map(effect)), "{watch:?} misses or invents a change");
         marks.add(Mark::Watched, u64::from(!found.is_empty()));
     }
 
     fn check_page(&self, scan: &Scan, page: &Page) {
         assert!(page.entries.len() <= scan.limit.max(1), "a page exceeds the limit of {scan:?}");
-        let is_in_page =
-            |key: &&Bytes| self.covers(&scan.range, key) && page.next.as_ref().is_none_or(|next| *key < next);
+        let is_in_page = |key: &&Bytes| {
+            self.model.covers(&scan.range, key) && page.next.as_ref().is_none_or(|next| *key < next)
+        };
         let entry = |key: &Bytes| {
-            let write =
-                self.writes.iter().rfind(|it| it.key == key && scan.at.is_none_or(|at| it.at <= at))?;
-            Some((&write.key, write.value.as_ref()?))
+            let write = self
+                .model
+                .changes
+                .iter()
+                .rfind(|it| it.key == key && scan.at.is_none_or(|at| it.at <= at))?;
+            Some((&write.key, &write.after.as_ref()?.value))
         };
         let expected: SortedMap<_, _> = self.names.iter().filter(is_in_page).filter_map(entry).collect();
         assert!(
@@ -278,8 +229,4 @@ pub(super) fn draw_range(draws: &mut Stream) -> Range {
         2 => Range::between(start, *pick(draws, &NAMES)),
         _ => Range::all(),
     }
-}
-
-fn is_system(key: &[u8]) -> bool {
-    key.starts_with(kv::SYSTEM_PREFIX.as_bytes())
 }

@@ -25,8 +25,9 @@ use super::keys::{self, Keys};
 use super::marks::Mark;
 use super::replica::{Call, Replica};
 use super::sessions::{Session, Use};
-use super::tokens::{DAY, Enrollment};
+use super::tokens;
 use super::typed::{self, Counter, Total};
+use crate::cluster::checkers::model::tokens::{DAY, Enrollment};
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::kit::runtime::choice::pick;
@@ -149,7 +150,7 @@ impl World {
     }
 
     fn restore(&mut self) {
-        self.enrollment.check(&self.steady.state);
+        tokens::check(&self.enrollment, &self.steady.state);
         let snapshot = self.restored.snapshot();
         assert!(snapshot == self.steady.snapshot(), "the snapshots of the replicas differ");
         self.restored = self.empty.clone();
@@ -177,9 +178,12 @@ impl World {
     }
 
     fn enroll(&mut self, floods: bool) {
-        let change = self.enrollment.draw(&mut self.draws, floods);
+        let change = tokens::draw(&self.enrollment, &mut self.draws, floods);
         self.apply(&control(self.time, entries::ENROLL, &change));
-        self.enrollment.apply(self.time.elapsed(), change, &mut self.marks);
+        let last = self.enrollment.last;
+        let has_room = self.enrollment.apply(self.time.elapsed(), change);
+        self.marks.add(Mark::EnrollmentFull, u64::from(!has_room));
+        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > last));
     }
 
     fn open(&mut self) {

@@ -13,7 +13,7 @@
 mod accounts;
 mod claim;
 mod state;
-mod tokens;
+pub(crate) mod tokens;
 mod topics;
 
 use core::time::Duration;
@@ -28,7 +28,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use self::accounts::Accounts;
 pub(crate) use self::claim::{Claim, When};
 pub(crate) use self::state::State;
-use self::tokens::Tokens;
+use self::tokens::Enrollment;
 pub(crate) use self::topics::Topics;
 use super::coordination::Coordination;
 use super::state_machine_safety::StateMachineSafety;
@@ -44,7 +44,7 @@ pub(super) struct Model {
     /// Last index that was read.
     read: LogIndex,
     time: Duration,
-    tokens: Option<Arc<Tokens>>,
+    tokens: Option<Arc<Enrollment>>,
     states: SortedMap<LogIndex, State>,
     /// Each claim, with the last index of the longest log when its call returned.
     claims: Vec<(Claim, LogIndex)>,

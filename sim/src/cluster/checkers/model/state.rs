@@ -14,10 +14,11 @@ use rivven_cluster::session::Ordered;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::accounts::Accounts;
-use super::tokens::Tokens;
+use super::tokens::Enrollment;
 use super::topics::Topics;
 use crate::cluster::checkers::Verdict;
 use crate::cluster::checkers::coordination::Coordination;
+use crate::cluster::checkers::transactions::Keys;
 
 /// A part is `None` if an entry that it depends on is missing, or if the run does not use it.
 #[derive(Clone)]
@@ -32,12 +33,14 @@ pub(crate) struct State {
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) topics: Arc<Topics>,
-    pub(crate) tokens: Option<Arc<Tokens>>,
+    pub(crate) tokens: Option<Arc<Enrollment>>,
     pub(crate) accounts: Option<Arc<Accounts>>,
     /// Lifetime of each open session.
     pub(crate) sessions: Option<Arc<SortedMap<LogIndex, Duration>>>,
     /// The keys, which include locks and consumer groups.
-    keys: Option<Arc<SortedMap<Bytes, kv::Entry>>>,
+    keys: Option<Arc<Keys>>,
+    /// Whether a transaction has begun the history of the keys.
+    pub(crate) has_history: bool,
 }
 
 impl State {
@@ -55,6 +58,7 @@ impl State {
             accounts: None,
             sessions: None,
             keys: None,
+            has_history: false,
         }
     }
 
@@ -83,15 +87,22 @@ impl State {
         }
         let coordination = coordination.filter(|coordination| coordination.is_complete());
         self.sessions = coordination.map(|it| share(self.sessions.take(), it.sessions()));
-        self.keys = coordination.map(|it| share(self.keys.take(), it.keys()));
+        let transactions = coordination.map(Coordination::transactions);
+        self.keys = transactions.map(|it| share(self.keys.take(), it.keys().iter()));
+        self.has_history = transactions.is_some_and(|it| it.first().is_some());
     }
 
-    pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(&Bytes, &kv::Entry)>> {
-        Some(self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key)).collect())
+    pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
+        let found = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
+        Some(found.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect())
     }
 
     pub(crate) fn has_value(&self, key: &[u8], value: Option<&Bytes>) -> Option<bool> {
-        Some(self.keys.as_ref()?.get(key).map(|entry| &entry.value) == value)
+        Some(self.keys.as_ref()?.get(key).map(|(entry, _)| &entry.value) == value)
+    }
+
+    pub(crate) fn version(&self, key: &[u8]) -> Option<u64> {
+        Some(self.keys.as_ref()?.get(key).map_or(0, |(_, version)| *version))
     }
 }
 

@@ -1,43 +1,62 @@
 //! (Ours) The join tokens: each admits as many nodes as it has uses, until it expires or is revoked.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
-use rivven_cluster::id::NodeId;
 use rivven_cluster::session::ClusterTime;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The kind of a control entry, and that of one about tokens.
 const CONTROL: u8 = 6;
 const ENROLL: u32 = 4;
+const OPEN_MAX: usize = 64;
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-type PublicKey = [u8; 32];
+pub(crate) type Key = [u8; 32];
 
-/// The start of the encoding of those entries that change a token.
-#[derive(Deserialize)]
-pub(super) enum Change {
-    Create { key: PublicKey, _authority: [u8; 20], uses: u32, lifetime: Duration },
-    Revoke(String),
-    Admit { node: NodeId, token: PublicKey, key: PublicKey },
+/// Mirrors the private type of the cluster state, as do the types below.
+#[derive(Clone, Default, Deserialize, PartialEq)]
+pub(crate) struct Enrollment {
+    pub(crate) tokens: SortedMap<Key, Token>,
+    pub(crate) admissions: SortedMap<u64, Admission>,
+    pub(crate) last: Option<u64>,
 }
 
-#[derive(Clone, Default)]
-pub(crate) struct Tokens {
-    pub(crate) by_id: SortedMap<String, Token>,
-    /// Keys of the admitted nodes, and the highest of their IDs. A retry uses no token.
-    admitted: BTreeSet<PublicKey>,
-    last: Option<NodeId>,
-}
-
-#[derive(Clone)]
+#[derive(Clone, Deserialize, PartialEq)]
 pub(crate) struct Token {
-    pub(crate) lifetime: Duration,
+    authority: [u8; 20],
     pub(crate) expires: Duration,
     pub(crate) uses_left: u32,
-    pub(crate) admitted: Vec<NodeId>,
+    pub(crate) admitted: Vec<u64>,
     pub(crate) is_revoked: bool,
+}
+
+#[derive(Clone, Deserialize, PartialEq)]
+pub(crate) struct Admission {
+    pub(crate) newcomer: JoiningNode,
+    authority: [u8; 20],
+    certificate: Option<Vec<u8>>,
+    pub(crate) expires: Duration,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct JoiningNode {
+    pub(crate) token: Key,
+    pub(crate) key: Key,
+    pub(crate) address: String,
+    pub(crate) replaces: Option<u64>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Change {
+    Create { key: Key, authority: [u8; 20], uses: u32, lifetime: Duration },
+    Revoke(String),
+    Admit(u64, JoiningNode),
+    Certify(u64, Vec<u8>),
+    Close(u64),
+    Tick,
+    Amend(u64, JoiningNode),
 }
 
 pub(super) fn change_in(entry: &[u8]) -> Option<Change> {
@@ -48,37 +67,73 @@ pub(super) fn change_in(entry: &[u8]) -> Option<Change> {
     codec::decode_prefix(&control[length..]).ok().map(|(change, _)| change)
 }
 
-impl Tokens {
-    pub(super) fn apply(&mut self, now: Duration, change: Change) {
+impl Enrollment {
+    pub(crate) fn token(&self, id: &str) -> Option<&Token> {
+        self.tokens.iter().find(|(key, _)| id_of(key) == id).map(|(_, token)| token)
+    }
+
+    /// Applies a change. Returns whether the tables had room for it.
+    pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
+        self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
+        self.admissions.retain(|_, open| now < open.expires);
+        let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
+        let valid = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
-            Change::Create { key, uses, lifetime, .. } => {
+            Change::Create { .. } if valid == OPEN_MAX => return false,
+            Change::Admit(..) if self.admissions.len() == OPEN_MAX => return false,
+            Change::Create { key, authority, uses, lifetime } => {
                 let expires = now.saturating_add(lifetime);
                 let token =
-                    Token { lifetime, expires, uses_left: uses, admitted: Vec::new(), is_revoked: false };
-                self.by_id.entry(id_of(&key)).or_insert(token);
+                    Token { authority, expires, uses_left: uses, admitted: Vec::new(), is_revoked: false };
+                self.tokens.entry(key).or_insert(token);
             }
-            Change::Revoke(id) => {
-                if let Some(token) = self.by_id.get_mut(&id) {
-                    token.is_revoked = true;
-                    token.expires = token.expires.min(now);
-                }
-            }
-            Change::Admit { node, token, key } => {
-                if let Some(token) = self.by_id.get_mut(&id_of(&token))
-                    && now < token.expires
-                    && token.uses_left > 0
-                    && self.last < Some(node)
-                    && self.admitted.insert(key)
+            Change::Admit(node, newcomer) => {
+                if Some(node) > self.last
+                    && self.admissions.values().all(|open| open.newcomer.key != newcomer.key)
+                    && let Some(token) = self.tokens.get_mut(&newcomer.token).filter(|token| is_valid(token))
                 {
                     token.uses_left -= 1;
                     token.admitted.push(node);
+                    let open = Admission {
+                        newcomer,
+                        authority: token.authority,
+                        certificate: None,
+                        expires: now + DAY,
+                    };
+                    self.admissions.insert(node, open);
                     self.last = Some(node);
                 }
             }
+            Change::Revoke(id) => {
+                if let Some((key, token)) = self.tokens.iter_mut().find(|(key, _)| id_of(key) == id)
+                    && !token.is_revoked
+                {
+                    token.is_revoked = true;
+                    token.expires = now;
+                    self.admissions
+                        .retain(|_, open| open.certificate.is_some() || open.newcomer.token != *key);
+                }
+            }
+            Change::Certify(node, certificate) => {
+                if let Some(open) = self.admissions.get_mut(&node) {
+                    open.certificate.get_or_insert(certificate);
+                }
+            }
+            Change::Amend(node, newcomer) => {
+                if let Some(open) = self.admissions.get_mut(&node)
+                    && (open.newcomer != newcomer || open.expires - now < DAY / 2)
+                {
+                    open.newcomer = newcomer;
+                    open.expires = now + DAY;
+                }
+            }
+            Change::Close(node) => drop(self.admissions.remove(&node)),
+            Change::Tick => {}
         }
+        true
     }
 }
 
-fn id_of(key: &PublicKey) -> String {
-    format!("{:08x}", u32::from_be_bytes([key[0], key[1], key[2], key[3]]))
+pub(crate) fn id_of(key: &Key) -> String {
+    key[..4].iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -18,10 +18,10 @@ use rivven_cluster::node::{Durable, Input, WriteBatch};
 use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
 use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
 use rivven_cluster::partition::replica::Replica;
-use rivven_cluster::partition::replica::io::{Batch, Stamp};
+use rivven_cluster::partition::replica::io::{Answer, Batch, Stamp};
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::partition::replicas::exchange::Question;
-use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
+use rivven_cluster::partition::replicas::io::{Delivery, PartitionRequest, Produce};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
@@ -75,6 +75,8 @@ pub struct Records {
     /// Latest time that the wall clock has shown to the process of each node.
     readings: SortedMap<u64, WallSeconds>,
     committed: SortedMap<PartitionId, Committed>,
+    /// Latest high watermark that a leader of each partition has sent to a follower.
+    announced: SortedMap<PartitionId, (LeaderEpoch, Offset)>,
     /// Highest offset up to which each node has ever written each partition.
     reached: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
@@ -282,6 +284,17 @@ impl Records {
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
                 self.fencing.insert(stamp.producer);
+            }
+        }
+    }
+
+    /// Records the answers of a leader to a fetch. It may give up a replica in the step in which it commits, and then
+    /// only these show its high watermark.
+    pub fn delivers(&mut self, deliveries: &[Delivery]) {
+        for Delivery { partition, fetched, .. } in deliveries {
+            if let Answer::Matches { high_watermark, .. } = fetched.answer {
+                let latest = self.announced.entry(*partition).or_default();
+                *latest = (fetched.fetch.leader_epoch, high_watermark).max(*latest);
             }
         }
     }
@@ -550,6 +563,8 @@ impl Records {
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
             let place = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+            let announced =
+                self.announced.get(&id).filter(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
             match committed.batches.get(&batch.first) {
                 Some((before, _)) if *before == place => {}
                 Some((before, _)) => {
@@ -560,7 +575,7 @@ impl Records {
                 }
                 // The batch was committed earlier and is trimmed on the node that committed it first.
                 None if batch.first < committed.end => {}
-                None => match leads {
+                None => match leads.or(announced.map(|(epoch, _)| *epoch)) {
                     Some(epoch) => {
                         let copies = self
                             .reached

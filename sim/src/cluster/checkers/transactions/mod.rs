@@ -1,23 +1,21 @@
 //! Herlihy and Wing 1990: transactions are linearizable, with the log as the linearization.
 //!
 //! The checker applies the transactions in the log to a [`model`]. It compares the model's results with those that the
-//! state machines returned and the clients received. Every read must return the keys as they were at its index, or, if
-//! its result has no index, at some index while it was in flight.
+//! state machines returned and the clients received. Reads and real time are judged by [`Rule::Model`], on the same keys.
 
 mod model;
 
 use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    Answer, Command, Entry, Operation, Outcome, Page, Range, Refusal, TRANSACTIONS, Transacted, Transaction,
+    Answer, Command, Entry, Operation, Outcome, Page, Refusal, TRANSACTIONS, Transacted, Transaction,
     decode_answer,
 };
 use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::model::Applied;
-use self::model::{Model, Replay};
+pub(crate) use self::model::{Keys, Model};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::formats::is_account;
 
@@ -31,48 +29,21 @@ pub struct Transactions {
     answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
     machine_answers: SortedMap<LogIndex, Bytes>,
-    transacted: Vec<(Transacted, Times)>,
-    scanned: Vec<(Range, Page, Times)>,
-    /// Reads without an index, each with the lowest and the highest index at which it can have run.
-    reads: Vec<(LogIndex, LogIndex, Range, Found)>,
-}
-
-/// The result of a read that has no index.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Found {
-    /// The value of a key.
-    Value(Option<Bytes>),
-    /// The version of a key.
-    Version(u64),
-    /// The number of keys in a range.
-    Count(u64),
-    /// All entries of a range.
-    Entries(Vec<(Bytes, Entry)>),
-}
-
-impl Found {
-    fn is_in(&self, state: &Replay<'_>, range: &Range) -> bool {
-        let entries = state.entries(range);
-        match self {
-            Found::Value(value) => entries.first().map(|(_, entry)| &entry.value) == value.as_ref(),
-            Found::Version(version) => entries.first().map_or(0, |(key, _)| state.keys[key].1) == *version,
-            Found::Count(count) => u64::try_from(entries.len()) == Ok(*count),
-            Found::Entries(found) => entries == *found,
-        }
-    }
+    /// Answers that clients have received.
+    transacted: Vec<Transacted>,
 }
 
 /// Checks that a page is the beginning of these entries, and names the next key unless it has all of them.
-fn begins(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
+pub(crate) fn begins(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
     entries.starts_with(&page.entries)
         && entries.get(page.entries.len()).map(|(key, _)| key) == page.next.as_ref()
 }
 
 /// Checks that an answer equals that of the model, apart from paging.
-fn agrees(found: &Transacted, expected: &Transacted) -> bool {
+pub(crate) fn agrees(found: &Transacted, expected: &Transacted) -> bool {
     let is_same = |pair| match pair {
         (Outcome::Scanned(found), Outcome::Scanned(all)) => {
-            found.at == all.at && begins(&found, &all.entries)
+            found == all || (found.at == all.at && begins(&found, &all.entries))
         }
         (found, expected) => found == expected,
     };
@@ -90,18 +61,9 @@ pub(super) fn is_too_early(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::FeatureLevel { level } if *level < TRANSACTIONS)
 }
 
-/// Times when a client called, and when it was answered, in nanoseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct Times {
-    /// Time when the client first sent its request.
-    pub called: u64,
-    /// Time when it got the answer.
-    pub returned: u64,
-}
-
 impl Transactions {
-    pub(super) fn keys(&self) -> impl Iterator<Item = (&Bytes, &Entry)> + Clone {
-        self.model.keys.iter().map(|(key, (entry, _))| (key, entry))
+    pub(super) fn keys(&self) -> &Keys {
+        &self.model.keys
     }
 
     /// Executes a transaction.
@@ -137,24 +99,14 @@ impl Transactions {
         self.model.first
     }
 
-    /// Records the result of a read that ran at an index from `from` to `until`.
-    pub fn read(&mut self, range: Range, found: Found, (from, until): (LogIndex, LogIndex)) {
-        self.reads.push((from, until, range, found));
-    }
-
     /// Records the answer of a state machine to the transaction at an index.
     pub fn record_answer(&mut self, at: LogIndex, answer: &Bytes) {
         self.machine_answers.entry(at).or_insert_with(|| answer.clone());
     }
 
     /// Records the answer that a client got to a transaction.
-    pub fn transacted(&mut self, done: Transacted, times: Times) {
-        self.transacted.push((done, times));
-    }
-
-    /// Records the keys that a client read.
-    pub fn scanned(&mut self, range: Range, page: Page, times: Times) {
-        self.scanned.push((range, page, times));
+    pub fn transacted(&mut self, done: Transacted) {
+        self.transacted.push(done);
     }
 
     /// Returns all changes, in the order of the log.
@@ -176,9 +128,7 @@ impl Transactions {
                 format!("one transaction was executed at the indexes {indexes:?}"),
             );
         }
-        self.judge_scans(read)?;
-        self.judge_reads(read)?;
-        self.judge_order()
+        Ok(())
     }
 
     fn judge_answers(&self, read: LogIndex, applied: LogIndex) -> Verdict {
@@ -201,7 +151,7 @@ impl Transactions {
         if let Some((at, _)) = all.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
             return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
         }
-        for (done, _) in self.transacted.iter().filter(|(done, _)| done.at <= read) {
+        for done in self.transacted.iter().filter(|done| done.at <= read) {
             let expected = self.answers.get(&done.at);
             if !expected
                 .is_some_and(|expected| expected.as_ref().is_ok_and(|expected| agrees(done, expected)))
@@ -212,80 +162,12 @@ impl Transactions {
         }
         Ok(())
     }
-
-    /// Iterates over the pages that have an index. Those from before the first transaction have none.
-    fn scans(&self) -> impl Iterator<Item = &(Range, Page, Times)> {
-        self.scanned.iter().filter(|(_, page, _)| self.first().is_some_and(|first| first.at <= page.at))
-    }
-
-    /// Compares each page with the keys at its index.
-    fn judge_scans(&self, read: LogIndex) -> Verdict {
-        let mut scans: Vec<&(Range, Page, Times)> =
-            self.scans().filter(|(_, page, _)| page.at <= read).collect();
-        scans.sort_by_key(|(_, page, _)| page.at);
-        let mut state = Replay::of(&self.model);
-        for (range, page, _) in scans {
-            state.advance(page.at);
-            if !begins(page, &state.entries(range)) {
-                let what = format!("a client read {page:?}, which is not what {range:?} had at that index");
-                return broken(Rule::Transactions, what);
-            }
-        }
-        Ok(())
-    }
-
-    /// Compares each read without an index with all states that it can have seen.
-    fn judge_reads(&self, read: LogIndex) -> Verdict {
-        let mut reads: Vec<_> = self.reads.iter().filter(|(_, until, ..)| *until <= read).collect();
-        reads.sort_by_key(|(from, ..)| *from);
-        let mut earliest = Replay::of(&self.model);
-        for (from, until, range, found) in reads {
-            // Before the first transaction, the pages of one read may show different states.
-            let is_torn = matches!(found, Found::Entries(entries) if entries.len() > Knob::ScanKeys.or(usize::MAX) || Knob::ScanBytes.or(usize::MAX) < usize::MAX);
-            if is_torn && self.first().is_none_or(|first| *from < first.at) {
-                continue;
-            }
-            earliest.advance(*from);
-            let mut state = earliest.branch();
-            while !found.is_in(&state, range) {
-                let Some(next) = state.next_at().filter(|next| next <= until) else {
-                    let what = format!(
-                        "a client read {found:?}, which {range:?} had at no index from {from} to {until}"
-                    );
-                    return broken(Rule::Transactions, what);
-                };
-                state.advance(next);
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that no client was answered before another one called that comes earlier in the log. Reads at the same
-    /// index commute.
-    fn judge_order(&self) -> Verdict {
-        let transacted =
-            self.transacted.iter().map(|(done, times)| (done.at, false, times.called, times.returned));
-        let scanned = self.scans().map(|(_, page, times)| (page.at, true, times.called, times.returned));
-        let mut all: Vec<(LogIndex, bool, u64, u64)> = transacted.chain(scanned).collect();
-        all.sort_unstable();
-        let mut latest = 0;
-        for (at, _, called, returned) in all {
-            if returned < latest {
-                let what = format!(
-                    "the answer for index {at} came at {returned} ns, but an earlier one was called at {latest} ns"
-                );
-                return broken(Rule::Transactions, what);
-            }
-            latest = latest.max(called);
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rivven_cluster::kv::{KeyValue, Scan, TRANSACTIONS, Test};
+    use rivven_cluster::kv::{KeyValue, Range, Scan, TRANSACTIONS, Test};
     use rivven_cluster::state_machine::{Context, StateMachine};
 
     const SESSION: LogIndex = LogIndex::new(2);
@@ -336,48 +218,11 @@ mod tests {
 
     #[test]
     fn wrong_response_to_a_client_is_a_violation() {
-        let times = Times { called: 1, returned: 2 };
         let mut checker = played(|_| {});
         let done = checker.answers[&index(4)].clone().unwrap();
-        checker.transacted(done.clone(), times);
+        checker.transacted(done.clone());
         assert_eq!(checker.judge(index(6), index(6)), Ok(()));
-        checker.transacted(Transacted { is_met: false, ..done }, times);
+        checker.transacted(Transacted { is_met: false, ..done });
         assert!(checker.judge(index(6), index(6)).is_err());
-    }
-
-    #[test]
-    fn read_without_an_index_must_show_a_state_of_its_own_time() {
-        let read = |found: Found, from: u64, until: u64| {
-            let mut checker = played(|_| {});
-            checker.read(Range::key("a1"), found, (index(from), index(until)));
-            checker.judge(index(6), index(6)).is_ok()
-        };
-        let value = |value: &'static str| Found::Value(Some(Bytes::from(value)));
-        assert!(read(value("1"), 2, 6) && read(value("3"), 3, 4) && read(Found::Count(0), 4, 5));
-        assert!(!read(value("1"), 4, 6), "it is stale");
-        assert!(!read(value("3"), 2, 3), "it is not written yet");
-    }
-
-    #[test]
-    fn read_that_contradicts_the_state_or_real_time_is_a_violation() {
-        let mut checker = played(|_| {});
-        checker.session_ended(index(7), SESSION);
-        let read = |at: u64, keys: &[&'static str], called: u64| {
-            let mut checker = checker.clone();
-            let changes = checker.changes().iter().filter(|change| change.at <= index(at));
-            let last: SortedMap<Bytes, Option<Entry>> =
-                changes.map(|change| (change.key.clone(), change.after.clone())).collect();
-            let entry = |key: &&'static str| Some((Bytes::from(*key), last.get(key.as_bytes())?.clone()?));
-            let page = Page { entries: keys.iter().filter_map(entry).collect(), at: index(at), next: None };
-            checker.scanned(Range::prefix("a"), page, Times { called, returned: called + 1 });
-            let done = checker.answers[&index(5)].clone().unwrap();
-            checker.transacted(done, Times { called: 10, returned: 20 });
-            checker.judge(index(7), index(6))
-        };
-        assert_eq!(read(4, &["a1", "a2"], 5), Ok(()));
-        assert!(read(4, &["a2"], 5).is_err(), "a key is missing");
-        assert_eq!(read(6, &["a2"], 30), Ok(()));
-        assert_eq!(read(7, &[], 30), Ok(()), "the session has ended");
-        assert!(read(4, &["a1", "a2"], 30).is_err(), "a later transaction was acknowledged before");
     }
 }

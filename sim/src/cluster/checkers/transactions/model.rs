@@ -5,14 +5,14 @@ use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    Command, DELETED_MAX, Entry, HELD_MAX, INDEXES, Operation, Outcome, Page, Range, Refusal, SYSTEM_KEYS,
-    SYSTEM_PREFIX, TRANSACTIONS, Test, Transacted, Transaction,
+    Command, DELETED_MAX, Entry, HELD_MAX, INDEXES, OPERATIONS_MAX, Operation, Outcome, Page, Range, Refusal,
+    SYSTEM_KEYS, SYSTEM_PREFIX, TRANSACTIONS, Test, Transacted, Transaction,
 };
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
 /// Keys, each with its entry and its version.
-pub(super) type Keys = SortedMap<Bytes, (Entry, u64)>;
+pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 
 /// A log entry with a command.
 #[derive(Clone, Copy)]
@@ -27,20 +27,18 @@ pub struct Applied {
 
 /// The keys that commands without a ticket have set.
 #[derive(Clone, Default)]
-pub(super) struct Model {
-    pub(super) keys: Keys,
+pub(crate) struct Model {
+    pub(crate) keys: Keys,
     /// All changes, in the order of the log.
-    pub(super) changes: Vec<Change<Entry>>,
-    /// Version of the key after each change.
-    pub(super) versions: Vec<u64>,
+    pub(crate) changes: Vec<Change<Entry>>,
     /// The first transaction, with which the history begins.
-    pub(super) first: Option<Applied>,
+    pub(crate) first: Option<Applied>,
     level: u16,
 }
 
 impl Model {
     /// Executes a plain command.
-    pub(super) fn execute(&mut self, applied: Applied, command: Command) {
+    pub(crate) fn execute(&mut self, applied: Applied, command: Command) {
         self.level = applied.level;
         match command {
             Command::Put { key, value } => _ = self.put(applied, key, value, false),
@@ -53,7 +51,7 @@ impl Model {
         }
     }
 
-    pub(super) fn transact(
+    pub(crate) fn transact(
         &mut self,
         applied: Applied,
         transaction: Transaction,
@@ -64,8 +62,10 @@ impl Model {
             return Err(Refusal::FeatureLevel { level: self.level });
         } else if self.level < SYSTEM_KEYS && has_versions {
             return Err(Refusal::Malformed);
+        } else if transaction.then.len() > OPERATIONS_MAX {
+            return Err(Refusal::TooManyOperations);
         }
-        let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));
+        let is_met = self.is_met(&transaction);
         let operations = if is_met { transaction.then } else { transaction.otherwise };
         self.check_limits(applied.session, &operations)?;
         self.first.get_or_insert(applied);
@@ -74,7 +74,7 @@ impl Model {
     }
 
     /// Deletes the keys of a session that ends at an index.
-    pub(super) fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
+    pub(crate) fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
         let held: Vec<Bytes> = self.held_by(session).cloned().collect();
         for key in held {
             self.set(at, key, None);
@@ -89,13 +89,23 @@ impl Model {
         self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
     }
 
-    /// Iterates over the keys of a range. One that begins before the keys of the recipes does not mean them.
-    fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
+    /// Checks that a range means a key. One that begins before the keys of the recipes does not mean them.
+    pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
         let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
-        let is_meant = move |key: &Bytes| {
-            range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
-        };
-        self.keys.iter().filter(move |(key, _)| is_meant(key)).map(|(key, (entry, _))| (key, entry))
+        range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+    }
+
+    pub(crate) fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.keys.iter().filter(|(key, _)| self.covers(range, key)).map(|(key, (entry, _))| (key, entry))
+    }
+
+    fn is_met(&self, transaction: &Transaction) -> bool {
+        transaction.conditions.iter().all(|(key, test)| self.meets(key, test))
+    }
+
+    /// Returns the operations that a transaction would execute.
+    pub(crate) fn branch<'a>(&self, transaction: &'a Transaction) -> &'a [Operation] {
+        if self.is_met(transaction) { &transaction.then } else { &transaction.otherwise }
     }
 
     fn meets(&self, key: &Bytes, test: &Test) -> bool {
@@ -170,50 +180,6 @@ impl Model {
         let version = version.filter(|_| self.level >= SYSTEM_KEYS).unwrap_or_default() + 1;
         self.keys.extend(after.clone().map(|entry| (key.clone(), (entry, version))));
         self.changes.push(Change { at, key, before: before.clone(), after });
-        self.versions.push(version);
         before
-    }
-}
-
-/// Replays the changes of a model.
-pub(super) struct Replay<'a> {
-    model: &'a Model,
-    /// Number of changes that `keys` has.
-    done: usize,
-    pub(super) keys: Keys,
-}
-
-impl Replay<'_> {
-    pub(super) fn of(model: &Model) -> Replay<'_> {
-        Replay { model, done: 0, keys: Keys::new() }
-    }
-
-    /// Returns an independent replay at the same point.
-    pub(super) fn branch(&self) -> Self {
-        Replay { model: self.model, done: self.done, keys: self.keys.clone() }
-    }
-
-    /// Returns the index of the next change.
-    pub(super) fn next_at(&self) -> Option<LogIndex> {
-        self.model.changes.get(self.done).map(|change| change.at)
-    }
-
-    /// Applies all changes up to an index.
-    pub(super) fn advance(&mut self, until: LogIndex) {
-        while let Some(change) = self.model.changes.get(self.done).filter(|change| change.at <= until) {
-            match &change.after {
-                Some(entry) => {
-                    self.keys.insert(change.key.clone(), (entry.clone(), self.model.versions[self.done]))
-                }
-                None => self.keys.remove(&change.key),
-            };
-            self.done += 1;
-        }
-    }
-
-    /// Returns the entries of a range.
-    pub(super) fn entries(&self, range: &Range) -> Vec<(Bytes, Entry)> {
-        let found = self.keys.iter().filter(|(key, _)| range.contains(key));
-        found.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect()
     }
 }

@@ -24,10 +24,8 @@ impl Checkers {
         let verdict = match &observation {
             Observation::Watched(watched) => self.after_loss.watched(watched),
             Observation::Executed { session, at } => self.after_loss.executed(*session, *at),
-            Observation::Transacted { .. }
-            | Observation::Scanned { .. }
+            Observation::Transacted(_)
             | Observation::Compacted { .. }
-            | Observation::Read { .. }
             | Observation::Relies { .. }
             | Observation::Held(_) => Ok(()),
         };

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::node::{Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
+use rivven_cluster::partition::replicas::io;
 use rivven_cluster::raft::{Entry, Role, SoftState};
 use rivven_cluster::session::command_in;
 
@@ -143,6 +144,9 @@ impl Checkers {
                 self.read_leases.sends(node, message);
                 let verdict = self.promises.send(node, to.value(), message);
                 self.judge(Rule::DurablePromise, verdict);
+            }
+            Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {
+                self.records.delivers(deliveries);
             }
             Output::Gossip(_) => {
                 let verdict = self.gossip.says(node);

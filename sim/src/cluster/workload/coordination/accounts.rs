@@ -4,16 +4,19 @@ use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, ClientSession};
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
     Answer, Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
 };
 use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::timeout;
 
 use super::keys::Keys;
 use crate::cluster::app::formats::UNMODELLED;
-use crate::cluster::checkers::{Found, Observation, Rule};
+use crate::cluster::checkers::transactions::begins;
+use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
 use crate::cluster::world::names::Names;
@@ -60,7 +63,7 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
         match actor.below(13) {
             12 => accountant.write_and_read_the_past(value()).await,
             0 | 1 => accountant.scan().await,
-            2 | 3 => accountant.read().await,
+            2 | 3 => _ = accountant.read().await,
             4 => accountant.write_plainly(value()).await,
             5 if actor.one_in(8) => return actor.demand(session.end()).await,
             5 => actor.demand(session.renew()).await,
@@ -136,7 +139,7 @@ impl Accountant<'_> {
         }
         let is_in_session = !actor.one_in(3);
         let transaction = self.draw(value, actor.one_in(if is_in_session { 3 } else { 30 }));
-        let called = actor.moment().now;
+        let committed = actor.moment().committed;
         let sent = async {
             if is_in_session {
                 actor.call(ClientSession::transact(session, &transaction)).await
@@ -155,8 +158,8 @@ impl Accountant<'_> {
         if is_in_session {
             actor.observe(Observation::Executed { session: session.id(), at: done.at });
         }
-        let (done, returned) = (self.keys.transacted_in_store(done), actor.moment().now);
-        actor.observe(Observation::Transacted { done, called, returned });
+        actor.require(done.at > committed, &done);
+        actor.observe(Observation::Transacted(self.keys.transacted_in_store(done)));
         Ok(page)
     }
 
@@ -179,7 +182,8 @@ impl Accountant<'_> {
 
     /// Reads a page of the accounts, as they are or as they were.
     async fn scan(&mut self) {
-        let (actor, called) = (self.actor, self.actor.moment().now);
+        let actor = self.actor;
+        let meanwhile = actor.meanwhile();
         let at = Some(self.known_at).filter(|at| *at > LogIndex::default() && actor.one_in(3));
         let limit = if actor.one_in(3) { 2 } else { 100 };
         let Ok(page) =
@@ -188,53 +192,73 @@ impl Accountant<'_> {
             return;
         };
         let range = self.keys.range_in_store(self.keys.accounts());
-        // A read of the past is not ordered in real time.
-        let (called, returned) = if at.is_some() { (0, u64::MAX) } else { (called, actor.moment().now) };
-        actor.observe(Observation::Scanned {
-            range,
-            page: self.keys.page_in_store(page.clone()),
-            called,
-            returned,
+        let read = (range, self.keys.page_in_store(page.clone()));
+        if at.is_none() {
+            actor.claim(meanwhile, read.clone(), |(range, page), state| {
+                Some(begins(page, &state.entries(range)?))
+            });
+        }
+        // Before the first transaction, a page has no index.
+        actor.claim(When::At(page.at), read, |(range, page), state| {
+            Some(!state.has_history || begins(page, &state.entries(range)?))
         });
         self.learn(page);
     }
 
     /// Sends one of the reads whose results have no index.
-    async fn read(&self) {
-        let (actor, keys, from) = (self.actor, &self.keys, self.actor.moment().committed);
-        let (client, key) = (&keys.client, keys.account(actor));
+    async fn read(&self) -> Option<()> {
+        let Accountant { actor, keys, .. } = self;
+        let meanwhile = actor.meanwhile();
+        let key = keys.account(actor);
+        let stored = keys.key_in_store(&key);
+        let range = keys.range_in_store(keys.accounts());
         if actor.shape().blunders && actor.one_in(3) {
-            return self.read_stale(keys.key_in_store(&key)).await;
+            return self.read_stale(stored).await;
         }
-        let (range, found) = match actor.below(4) {
-            0 => (Range::key(key.clone()), actor.call(client.get(key)).await.map(Found::Value)),
-            1 => (Range::key(key.clone()), actor.call(client.version(key)).await.map(Found::Version)),
+        match actor.below(4) {
+            0 => {
+                let value = actor.call(keys.client.get(key)).await.ok()?;
+                actor.claim(meanwhile, value, move |value, state| state.has_value(&stored, value.as_ref()));
+            }
+            1 => {
+                let version = actor.call(keys.client.version(key)).await.ok()?;
+                actor.claim(meanwhile, version, move |version, state| {
+                    Some(state.version(&stored)? == *version)
+                });
+            }
             2 => {
-                (keys.accounts(), actor.call(Client::count(client, keys.accounts())).await.map(Found::Count))
+                let count = actor.call(Client::count(&keys.client, keys.accounts())).await.ok()?;
+                actor.claim(meanwhile, count, move |count, state| {
+                    Some(to_u64(state.entries(&range)?.len()) == *count)
+                });
             }
             _ => {
-                let in_store = |(key, entry): (Bytes, Entry)| (keys.key_in_store(&key), entry);
-                let entries = actor.call(client.range(keys.accounts())).await;
-                (keys.accounts(), entries.map(|all| Found::Entries(all.into_iter().map(in_store).collect())))
+                let found = actor.call(keys.client.range(keys.accounts())).await.ok()?;
+                let found: Vec<_> =
+                    found.into_iter().map(|(key, entry)| (keys.key_in_store(&key), entry)).collect();
+                let has_pages = found.len() > Knob::ScanKeys.or(usize::MAX)
+                    || Knob::ScanBytes.or(usize::MAX) < usize::MAX;
+                // Before the first transaction, the pages of one read may show different states.
+                actor.claim(meanwhile, found, move |found, state| {
+                    Some(state.entries(&range)? == *found || (has_pages && !state.has_history))
+                });
             }
-        };
-        if let Ok(found) = found {
-            let (range, until) = (keys.range_in_store(range), actor.moment().last);
-            actor.observe(Observation::Read { range, found, from, until });
         }
+        Some(())
     }
 
     /// Reads a key from any node, which answers with the state at the index that it has applied.
-    async fn read_stale(&self, key: Bytes) {
+    async fn read_stale(&self, key: Bytes) -> Option<()> {
         let host = 1 + self.actor.below(self.actor.shape().nodes);
         let (address, request) =
             (Names::default().own(host).name(), Request::QueryStale { query: key.clone() });
-        if let Ok(Reply::Answer { applied, answer }) = self.keys.client.request(&address, request).await
+        if let Reply::Answer { applied, answer } = self.keys.client.request(&address, request).await.ok()?
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)
         {
-            let (range, found) = (Range::key(key), Found::Value(value));
-            self.actor.observe(Observation::Read { range, found, from: applied, until: applied });
+            self.actor
+                .claim(When::At(applied), value, move |value, state| state.has_value(&key, value.as_ref()));
         }
+        Some(())
     }
 
     /// Sends one of the writes that need no transaction of the program. Later reads show their effects.

@@ -137,9 +137,9 @@ async fn read_queue(actor: &Actor, client: &Client) -> Made {
 }
 
 /// Returns the entries of a queue in their order. A key without a session has no place in it.
-fn queue<'a>(state: &'a State, queue: Queue, name: &str) -> Option<Vec<&'a Entry>> {
+fn queue(state: &State, queue: Queue, name: &str) -> Option<Vec<Entry>> {
     let entries = state.entries(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
-    let mut entries: Vec<&Entry> = entries.filter(|entry| entry.session.is_some()).collect();
+    let mut entries: Vec<Entry> = entries.filter(|entry| entry.session.is_some()).collect();
     entries.sort_by_key(|entry| entry.created);
     Some(entries)
 }

@@ -30,13 +30,13 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             ])?;
             let token = caller.privileged(actor.call(client.create_token(uses, lifetime)).await)?;
             actor.claim(meanwhile, token.id(), move |id, state| {
+                let expires = state.time.saturating_add(lifetime);
                 Some(
                     state
                         .tokens
                         .as_ref()?
-                        .by_id
-                        .get(id)
-                        .is_some_and(|it| (it.uses_left, it.lifetime) == (uses, lifetime)),
+                        .token(id)
+                        .is_some_and(|it| (it.uses_left, it.expires) == (uses, expires)),
                 )
             });
             caller.tokens.push(token);
@@ -48,7 +48,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                 revoked => Some(caller.privileged(revoked).map(|()| true)?),
             };
             actor.claim(meanwhile, expected, move |expected, state| {
-                Some(state.tokens.as_ref()?.by_id.get(&id).map(|token| token.is_revoked) == *expected)
+                Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected)
             });
         }
         5 => {
@@ -58,14 +58,8 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         6 => {
             for join in actor.call(client.pending_joins()).await.ok()? {
                 actor.claim(When::EARLIER, join, |join, state| {
-                    Some(
-                        state
-                            .tokens
-                            .as_ref()?
-                            .by_id
-                            .values()
-                            .any(|token| token.admitted.contains(&join.node)),
-                    )
+                    let mut tokens = state.tokens.as_ref()?.tokens.values();
+                    Some(tokens.any(|token| token.admitted.contains(&join.node.value())))
                 });
             }
         }
@@ -78,14 +72,14 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
 }
 
 fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
-    let tokens = &state.tokens.as_ref()?.by_id;
+    let model = state.tokens.as_ref()?;
     let agrees = |status: &TokenStatus| {
-        tokens.get(&status.id).is_some_and(|token| {
+        model.token(&status.id).is_some_and(|token| {
             let left = token.expires.saturating_sub(state.time).as_secs();
             (left.saturating_sub(AHEAD_SECONDS_MAX)..=left).contains(&status.seconds_left)
                 && status.uses_left == token.uses_left
-                && status.admitted == token.admitted
+                && status.admitted.iter().map(|node| node.value()).eq(token.admitted.iter().copied())
         })
     };
-    Some(listed.len() == tokens.len() && listed.iter().all(agrees))
+    Some(listed.len() == model.tokens.len() && listed.iter().all(agrees))
 }

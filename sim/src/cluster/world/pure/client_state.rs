@@ -13,7 +13,6 @@ use crate::cluster::app::{Call, Ticket};
 use crate::cluster::checkers::Attempts;
 
 /// One program.
-#[derive(Clone)]
 pub(super) struct Worker<M> {
     pub(super) ticket: Ticket,
     pub(super) memory: M,
@@ -38,7 +37,6 @@ pub(super) struct PendingCall {
 }
 
 /// One client.
-#[derive(Clone)]
 pub(super) struct Client<M> {
     pub(super) number: u64,
     pub(super) machine: ClientMachine,

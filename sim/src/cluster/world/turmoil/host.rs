@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::driver::{Clock, DriverError, Watched};
+use rivven_cluster::driver::{DriverError, Watched};
 use rivven_cluster::formation::LISTENING_TIME;
 use rivven_cluster::node::{Caller, Config, Halt, StartError};
 use rivven_cluster::primitives::lock;
@@ -21,7 +21,6 @@ use super::witness::Witness;
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Exemption, Rule};
-use crate::cluster::observe::recording::Recording;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
@@ -116,17 +115,6 @@ where
         shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
     lock(&shared.site.counts).1 += u64::from(started > 1);
     let (seed, config) = (shared.site.seed.child("node", host * 10_000 + started), config_of(&shared, host));
-    let recording = shared.recordings.is_some().then(|| {
-        let (config, durable, started) = (config.clone(), durable.clone(), hardware.clock.now());
-        Recording {
-            config,
-            seed: seed.child("node", 0),
-            durable,
-            started,
-            is_offloaded: shared.site.shape.offloads,
-            steps: Vec::new(),
-        }
-    });
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.draw_runtime(&hardware.turnstile);
@@ -138,7 +126,7 @@ where
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
-    let observers = (probe, Witness { node: id, shared: shared.clone(), recording });
+    let observers = (probe, Witness::new(id, shared.clone()));
     let (sockets, operator) =
         (shared.site.client_sockets(host, &hardware, seed), shared.renewals.credentials(Caller::Operator));
     let turnstile = hardware.turnstile.clone();

@@ -15,7 +15,7 @@ use super::host::run_node;
 use super::renewal::Renewals;
 use super::shared::{Installation, Shared, host_name};
 use crate::cluster::app::Application;
-use crate::cluster::app::history::{History, Outcome};
+use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
@@ -24,6 +24,7 @@ use crate::cluster::storage::offline::Copy;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
+use crate::cluster::world::flights::Flights;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::phases::Phases;
@@ -32,7 +33,6 @@ use crate::cluster::world::stored::{Image, InterruptedWrite};
 use crate::kit::faults::{Fault, FaultKind, Host, Window};
 use crate::kit::quic::entropy;
 use crate::kit::trace::Trace;
-use crate::reachable;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
 const PATIENCE: u64 = 200;
@@ -124,7 +124,7 @@ where
             app,
             renewals,
             history: Arc::new(Mutex::new(History::default())),
-            recordings: options.recordings,
+            tapes: Arc::default(),
             states: Arc::default(),
         };
         Run {
@@ -183,28 +183,14 @@ where
         if checkers.has_failed() {
             return;
         }
-        let shape = &self.scenario.shape;
         let marks = &self.shared.site.marks;
+        for tape in lock(&self.shared.tapes).drain(..) {
+            Flights::of(self.shared.site.seed).judge(tape, &mut checkers, &mut lock(marks));
+        }
         self.undecided =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
         lock(&self.shared.states).retain(|node, _| present.contains(node));
         checkers.compare_states(&lock(&self.shared.states));
-        let phase = shape.faults_until * 1_000_000..shape.quorum_until * 1_000_000;
-        let is_quorum = |at: u64| {
-            self.scenario.faults.iter().any(|window| {
-                matches!(window.fault, Fault::Isolation { .. } | Fault::Partition { .. })
-                    && (window.begins * 1_000_000..window.ends * 1_000_000).contains(&at)
-            })
-        };
-        let served = history.operations().iter().any(|operation| {
-            let returned = operation.returned.unwrap_or_default();
-            matches!(operation.outcome, Outcome::Done { .. })
-                && phase.contains(&returned)
-                && is_quorum(returned)
-        });
-        if served {
-            reachable!(lock(&self.shared.site.marks), ServedByQuorum);
-        }
     }
 
     /// Ends the faults now that only a minority still has. They were planned to end at `until`.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
+use rivven_cluster::flight::Tape;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::quic::Credentials;
 use rivven_cluster::sorted_map::SortedMap;
@@ -10,7 +11,6 @@ use tokio::sync::Notify;
 
 use super::renewal::Renewals;
 use crate::cluster::app::history::History;
-use crate::cluster::observe::recording::Recordings;
 use crate::cluster::workload::embedder::Past;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -29,7 +29,8 @@ pub(super) struct Shared<A> {
     pub(super) renewals: Renewals,
     pub(super) enrolled: Enrolled,
     pub(super) history: Arc<Mutex<History>>,
-    pub(super) recordings: Option<Recordings>,
+    /// Flight recordings of the processes that have ended.
+    pub(super) tapes: Arc<Mutex<Vec<Tape>>>,
     /// Last applied index of each node's state machine and its state there, recorded once the workload is over.
     pub(super) states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,
 }

@@ -1,45 +1,55 @@
-//! Keeps what a run compares after its end: the steps of each process, and the final state of each node.
+//! Keeps what a run compares after its end: the flight recording of each process, and the final state of each node.
+//!
+//! A recording replays on a bare node, which shows that both worlds run the same one.
 
 use rivven_cluster::driver::Observer;
+use rivven_cluster::flight::{Reason, Ring};
 use rivven_cluster::node::{Input, Node, Output};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::shared::Shared;
-use crate::cluster::observe::recording::{Recording, Step};
 use crate::cluster::workload::stage::Phase;
+use crate::cluster::world::flights::Flights;
 
 /// An observer of one process.
 pub(super) struct Witness<A> {
-    pub(super) node: u64,
-    pub(super) shared: Shared<A>,
-    pub(super) recording: Option<Recording>,
+    node: u64,
+    shared: Shared<A>,
+    ring: Option<Ring>,
 }
 
 impl<A> Witness<A> {
-    fn record(&mut self, step: impl FnOnce() -> Step) {
-        if let Some(recording) = &mut self.recording {
-            recording.steps.push(step());
-        }
+    pub(super) fn new(node: u64, shared: Shared<A>) -> Witness<A> {
+        let ring = shared.site.shape.records_flights.then(|| Flights::of(shared.site.seed).ring());
+        Witness { node, shared, ring }
     }
 }
 
 impl<A, S: StateMachine> Observer<S> for Witness<A> {
     fn input(&mut self, now: Instant, input: &Input) {
-        self.record(|| Step::Input(now, input.clone()));
+        if let Some(ring) = &mut self.ring {
+            ring.input(now, input);
+        }
     }
 
     fn timeout(&mut self, now: Instant) {
-        self.record(|| Step::Timeout(now));
+        if let Some(ring) = &mut self.ring {
+            ring.timeout(now);
+        }
     }
 
     fn output(&mut self, _now: Instant, output: &Output) {
-        self.record(|| Step::Output(output.clone()));
+        if let Some(ring) = &mut self.ring {
+            ring.output(output);
+        }
     }
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        self.record(|| Step::Settled);
+        if let Some(ring) = &mut self.ring {
+            ring.settled(node);
+        }
         // While an order is in progress, the state is ahead of the applied index.
         let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_task().is_none();
         if let Some(indexes) = node.indexes().filter(|_| is_final) {
@@ -53,9 +63,6 @@ impl<A, S: StateMachine> Observer<S> for Witness<A> {
 
 impl<A> Drop for Witness<A> {
     fn drop(&mut self) {
-        let recording = self.recording.take().filter(|recording| !recording.steps.is_empty());
-        if let (Some(recordings), Some(recording)) = (&self.shared.recordings, recording) {
-            lock(recordings).push(recording);
-        }
+        lock(&self.shared.tapes).extend(self.ring.as_mut().and_then(|ring| ring.take(Reason::Asked)));
     }
 }

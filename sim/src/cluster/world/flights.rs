@@ -1,0 +1,48 @@
+//! The flight recordings of simulated nodes. Each must replay, and one with hashed payloads shows nothing that users wrote.
+
+use rivven_cluster::flight::{Key, Payloads, Ring, Tape};
+use rivven_cluster::rng::Seed;
+
+use crate::cluster::checkers::{Checkers, Rule};
+use crate::cluster::flight::{decode_flight, replay};
+use crate::cluster::observe::coverage::Coverage;
+use crate::kit::trace::Trace;
+use crate::reachable;
+
+/// Size of a recording in bytes: so small that its halves turn.
+const RING_BYTES: usize = 16 * 1024;
+/// Keys of the built-in clients, and the padding of their values.
+const SECRETS: [&str; 3] = ["own 1", "shared 0", "------------"];
+
+/// How the nodes of a run record.
+pub(super) struct Flights {
+    payloads: Payloads,
+    key: Key,
+}
+
+impl Flights {
+    pub(super) fn of(seed: Seed) -> Flights {
+        let draws = &mut seed.stream("flights", 0);
+        let payloads = if draws.chance(1, 4) { Payloads::Whole } else { Payloads::Hashed };
+        Flights { payloads, key: Key::draw(draws) }
+    }
+
+    pub(super) fn ring(&self) -> Ring {
+        Ring::new(RING_BYTES, self.payloads, self.key)
+    }
+
+    pub(super) fn judge(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
+        let file: Vec<u8> = tape.into_chunks().flatten().collect();
+        let has = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
+        if let Some(secret) = SECRETS.into_iter().find(|it| self.payloads == Payloads::Hashed && has(it)) {
+            checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {secret}"));
+        }
+        let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
+        if played.as_ref().is_ok_and(|played| played.is_same()) {
+            reachable!(marks, FlightReplayed);
+            checkers.count(Rule::Replay);
+        } else {
+            checkers.broken(Rule::Replay, format!("a flight does not replay: {played:?}"));
+        }
+    }
+}

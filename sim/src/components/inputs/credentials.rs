@@ -1,0 +1,81 @@
+//! Files of credentials, as people assemble and save them. The latest certificate and its key are found in any order.
+#![expect(clippy::disallowed_methods, reason = "credentials are read from files")]
+
+use std::fs;
+use std::path::Path;
+
+use rivven_cluster::access::CertificateId;
+use rivven_cluster::quic::{Authority, Credentials};
+use rivven_cluster::rng::Stream;
+
+use super::marks::Mark;
+use crate::cluster::world::identities::{Holder, authority, credentials};
+use crate::components::Counts;
+use crate::kit::runtime::choice::{below, pick};
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name);
+    let text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
+    let principal = pick(draws, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
+    let [old, latest] = [1, 2].map(|certificate| credentials(Holder { principal, certificate }, 0));
+    assert!(!Authority::exists(directory.path()));
+    authority(0).write(directory.path()).expect("a writable directory");
+    assert!(Authority::exists(directory.path()));
+    assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(0).name());
+
+    // The sections of the three files: those of the CA, of the certificates and of the keys.
+    let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
+    let has_old = draws.chance(1, 2);
+    for holder in [latest.clone()].into_iter().chain(has_old.then_some(old)) {
+        holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
+        files[1].push(text("own.pem"));
+        files[2].push(text("own.key"));
+    }
+    let is_sound = draws.chance(2, 3);
+    if !is_sound {
+        damage(draws, &mut files);
+    }
+    let names = if draws.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
+    for name in names {
+        let sections = names.iter().zip(&files).filter(|(other, _)| **other == name).flat_map(|(_, it)| it);
+        save(draws, &path(name), sections.cloned().collect());
+    }
+    let [trusted, certificate, key] = names.map(path);
+    let read = Credentials::read(&trusted, &certificate, &key);
+    assert_eq!(read.is_ok(), is_sound, "wrong verdict on {names:?}: {read:?}");
+    let Ok(read) = read else { return marks.add(Mark::CredentialsRefused, 1) };
+    assert!(read == latest, "{names:?} were read as other credentials");
+    assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
+
+    // A service may read its file through another name.
+    let link = if draws.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
+    link(key.clone(), path("link")).expect("a writable directory");
+    read.write(&key, &key).expect("a writable directory");
+    let again = Credentials::read(&path("link"), &path("link"), &path("link"));
+    assert!(again.is_ok_and(|again| again == latest), "a link does not lead to the new credentials");
+}
+
+fn damage(draws: &mut Stream, files: &mut [Vec<String>; 3]) {
+    let (file, from, to) = match draws.below(3) {
+        0 => return files[below(draws, 3)].clear(),
+        1 => (2, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
+        _ => (below(draws, 3), "\n-----END", "!\n-----END"),
+    };
+    for section in &mut files[file] {
+        *section = section.replace(from, to);
+    }
+}
+
+/// Writes sections in a random order, as one of several editors would.
+fn save(draws: &mut Stream, path: &Path, mut sections: Vec<String>) {
+    sections.sort_by_cached_key(|_| draws.draw());
+    let line_break = *pick(draws, &["\n", "\r\n", "\r", "\n    "]);
+    let text = sections.concat().replace('\n', line_break);
+    let bytes = match draws.below(3) {
+        0 => format!("\u{feff}{text}").into_bytes(),
+        1 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        _ => text.into_bytes(),
+    };
+    fs::write(path, bytes).expect("a writable directory");
+}
