@@ -9,6 +9,9 @@ use rivven_sim::kit::search::{each_seed, processors};
 
 use super::hunt::first_failure;
 
+/// One in so many seeds that have a trace runs twice.
+const REPEATED_EVERY: u64 = 16;
+
 /// A world whose runs are determined by a seed alone.
 pub struct Component<'a> {
     /// The arguments of `component` that run it.
@@ -72,7 +75,13 @@ impl Seeds {
         let began = Instant::now();
         let found = Mutex::new((Counts::default(), Vec::new()));
         each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
-            let outcome = (world.play)(seed, false);
+            let mut outcome = (world.play)(seed, false);
+            if outcome.trace != 0
+                && seed.is_multiple_of(REPEATED_EVERY)
+                && (world.play)(seed, false) != outcome
+            {
+                outcome.violation = Some("a second run of this seed differs".to_owned());
+            }
             let mut found = lock(&found);
             found.0.absorb(&outcome.marks);
             found.1.extend(outcome.violation.map(|text| (seed, text)));

@@ -3,7 +3,6 @@ use core::time::Duration;
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Event, Input, State, Swim};
-use rivven_sim::swim::chaos;
 use rivven_sim::swim::gates::{
     Gate, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all, is_whole, join,
     mass_failure, merge, pause, quiet_load,
@@ -178,15 +177,6 @@ fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
     let healthy_dead =
         world.told.iter().filter(|told| matches!(told.event, Event::Dead(id) if id.value() > 2)).count();
     assert_eq!(healthy_dead, 0);
-}
-
-#[test]
-fn invariants_hold_under_all_faults_and_runs_are_deterministic() {
-    for seed in 1..=150 {
-        let outcome = chaos::play(seed, false);
-        assert_eq!(outcome.violation, None, "seed {seed}");
-        assert_eq!(chaos::play(seed, false).trace, outcome.trace, "seed {seed} is not the same twice");
-    }
 }
 
 #[test]

@@ -115,6 +115,7 @@ impl Core<'_> {
         match output {
             raft::Output::Persist(persist) => {
                 state.time_keeper.note_logged(cx, &persist);
+                state.snapshots.note_logged(&persist);
                 if let Some(durable) = cx.gate.persist(persist) {
                     cx.handle_raft(raft::Input::Persisted(durable));
                 }

@@ -85,7 +85,7 @@ pub(super) struct Snapshots {
     pub(super) unreadable: Option<LogIndex>,
     /// Whether the disk was full when the node started. Then the node does without snapshots that fail.
     lacks_room: bool,
-    /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
+    /// Last entry that the log still has from that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
     /// Whether the log itself had no room at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
@@ -134,6 +134,13 @@ impl Snapshots {
     pub(super) fn with_log_room(self, bytes: Option<u64>) -> Snapshots {
         let ration = if self.lacks_room { bytes.map(|left| Ration { left, used: 0 }) } else { None };
         Snapshots { ration, ..self }
+    }
+
+    /// Notes a write of Raft, which may replace entries that were in the log at the start.
+    pub(super) fn note_logged(&mut self, persist: &raft::Persist) {
+        let before = persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
+        let kept = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(before);
+        self.full_at = self.full_at.min(kept.unwrap_or(self.full_at));
     }
 
     /// Returns the length of the longest command for which a full log has room.
@@ -234,7 +241,7 @@ impl Snapshots {
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
         let is_long = entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);
         let is_due = is_long || self.is_wanted;
-        let is_early = self.lacks_room && applied < self.full_at.min(raft.indexes().last);
+        let is_early = self.lacks_room && applied < self.full_at;
         let waits = is_early || self.waits_until.is_some_and(|until| cx.now < until);
         self.task.is_none() && entries > 0 && is_due && !waits
     }
@@ -243,8 +250,6 @@ impl Snapshots {
     pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.waits_until = None;
-        // A leader may have truncated the log.
-        self.full_at = self.full_at.min(raft.indexes().last);
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
         cx.applied_bytes = 0;

@@ -43,7 +43,7 @@ pub(super) struct Mutant {
     pub(super) ignore: Vec<String>,
     /// Has no effect: the witness is the regression test.
     #[serde(default, rename = "regression")]
-    _regression: IgnoredAny,
+    pub(super) _regression: IgnoredAny,
 }
 
 impl Mutant {

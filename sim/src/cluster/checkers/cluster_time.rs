@@ -72,6 +72,8 @@ pub struct ClusterTime {
     last_appended: Duration,
     /// Time at which the slowest entry was appended.
     slowest_appended: Duration,
+    /// Simulated time since which the clocks of the nodes have measured what the last verdict is about.
+    pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
     /// The present such time, and the longest one since the last committed entry with a time.
@@ -155,12 +157,6 @@ impl ClusterTime {
         self.appended.retain(|(of, _), _| *of <= term);
     }
 
-    /// Returns the simulated time since which the clocks of the nodes have measured the time of the next entry.
-    pub fn measured_since(&self) -> Duration {
-        // A gain adds up from the slowest entry on.
-        self.slowest_appended
-    }
-
     /// Checks the next committed entry, before which the cluster has this feature level.
     pub fn committed(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
@@ -169,6 +165,7 @@ impl ClusterTime {
         let (index, before) = core::mem::replace(&mut self.last, (at.index, time.elapsed()));
         let appended = self.appended.range((at.term, at.index)..).next();
         let appended = appended.filter(|((term, _), _)| *term == at.term).map(|(_, appended)| *appended);
+        self.measured_since = self.last_appended;
         self.last_appended = appended.unwrap_or(self.last_appended);
         let behind = appended.map(|appended| appended.saturating_sub(self.time));
         let Quiet { last, since, until, .. } = core::mem::take(&mut self.longest);
@@ -200,6 +197,7 @@ impl ClusterTime {
                     at.index,
                     most - behind
                 );
+                self.measured_since = self.slowest_appended;
                 // If a wrong clock excuses this gain, the later entries count from here.
                 self.slowest = Some((at.index, behind));
                 self.slowest_appended = self.last_appended;

@@ -226,7 +226,7 @@ impl Mark {
                     | Mark::RepairStruck
                     | Mark::UpgradeStruck
                     | Mark::HandOverStruck
-                    | Mark::FlightReplayed
+                    | Mark::ServedByQuorum
             )
     }
 }

@@ -140,7 +140,7 @@ pub struct Shape {
     /// Whether an idle store does its maintenance.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tidies: bool,
-    /// Whether the flight recorders are on, in the pure world. Their recordings are replayed during the run.
+    /// Whether the flight recorders are on. Their recordings are replayed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_flights: bool,
     /// Whether the pure world drives its nodes through `NodeMachine`, or else through the methods of `Node`.

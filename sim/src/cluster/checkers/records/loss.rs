@@ -77,6 +77,7 @@ impl Records {
         self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.founded.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
+        self.announced.clear();
         self.undo_unclean_elections(logs);
         self.baselines.clear();
         for starts in self.starts.values_mut() {

@@ -75,8 +75,8 @@ pub struct Records {
     /// Latest time that the wall clock has shown to the process of each node.
     readings: SortedMap<u64, WallSeconds>,
     committed: SortedMap<PartitionId, Committed>,
-    /// Latest high watermark that a leader of each partition has sent to a follower.
-    announced: SortedMap<PartitionId, (LeaderEpoch, Offset)>,
+    /// The last high watermark that each leader has sent to a follower, if it has given up the replica unchecked.
+    announced: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
     /// Highest offset up to which each node has ever written each partition.
     reached: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
@@ -290,11 +290,10 @@ impl Records {
 
     /// Records the answers of a leader to a fetch. It may give up a replica in the step in which it commits, and then
     /// only these show its high watermark.
-    pub fn delivers(&mut self, deliveries: &[Delivery]) {
+    pub fn delivers(&mut self, node: u64, deliveries: &[Delivery]) {
         for Delivery { partition, fetched, .. } in deliveries {
             if let Answer::Matches { high_watermark, .. } = fetched.answer {
-                let latest = self.announced.entry(*partition).or_default();
-                *latest = (fetched.fetch.leader_epoch, high_watermark).max(*latest);
+                self.announced.insert((*partition, node), (fetched.fetch.leader_epoch, high_watermark));
             }
         }
     }
@@ -426,6 +425,7 @@ impl Records {
     pub fn settled(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
         self.retained.note(node, metadata);
         for (id, replica) in replicas.iter() {
+            self.announced.remove(&(id, node));
             let (view, log) = (replica.view(), replica.log());
             let now = ReplicaState {
                 leads: replica.leads(),
@@ -563,8 +563,8 @@ impl Records {
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
             let place = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-            let announced =
-                self.announced.get(&id).filter(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
+            let mut announced = self.announced.range((id, 0)..=(id, u64::MAX)).map(|(_, it)| it);
+            let announced = announced.find(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
             match committed.batches.get(&batch.first) {
                 Some((before, _)) if *before == place => {}
                 Some((before, _)) => {

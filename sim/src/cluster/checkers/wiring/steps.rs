@@ -71,9 +71,9 @@ impl Checkers {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);
             }
-            let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since(), self.now);
             let verdict =
                 self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
+            let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since, self.now);
             self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);
             self.note(self.features.committed(
                 self.copies.content(at),

@@ -146,7 +146,7 @@ impl Checkers {
                 self.judge(Rule::DurablePromise, verdict);
             }
             Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {
-                self.records.delivers(deliveries);
+                self.records.delivers(node, deliveries);
             }
             Output::Gossip(_) => {
                 let verdict = self.gossip.says(node);

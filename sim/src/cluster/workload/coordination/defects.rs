@@ -12,6 +12,8 @@ use crate::kit::faults::Window;
 
 /// Interval between the commands that trigger a defect.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// Time within which the nodes compare their results of a command.
+const COMPARED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Makes the state of the ledger undecodable for the time of a fault.
 pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Window) {
@@ -38,9 +40,10 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
         actor.demand(client.propose(probe())).await;
         sleep(INTERVAL).await;
     }
-    // The node may have passed its state on in a snapshot.
-    let repair = || async { client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await };
-    while actor.shape().diverges_silently && !actor.is_over() && repair().await.is_err() {
+    // Only a command after the last wrong result has been compared can show that the node agrees again. This one also repairs
+    // a state that the node may have passed on in a snapshot.
+    sleep(COMPARED_WITHIN).await;
+    while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_over() {
         sleep(INTERVAL).await;
     }
 }

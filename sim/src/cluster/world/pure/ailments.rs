@@ -141,9 +141,13 @@ impl<A: Application> World<A> {
                     || sick.is_none_or(|node| node.health().write_time.as_millis() < patience.into())
             }
             Ailment::SlowDisks => {
-                // A handover takes three slow writes, each as long as an election timeout.
-                let handover = 4 * self.scenario.shape.election_max * MILLISECOND;
-                (leader.is_some() || self.now < self.handed_over_at + handover)
+                // An operator's handover takes three slow writes, each as long as an election timeout.
+                let is_handing_over = self.scenario.faults.iter().any(|window| {
+                    let until = window.ends + 4 * self.scenario.shape.election_max;
+                    window.fault.kind() == FaultKind::HandOver
+                        && (window.begins..until).contains(&(self.now / MILLISECOND))
+                });
+                (leader.is_some() || is_handing_over)
                     && problems.iter().any(|(_, it)| it.kind() == "disk_slow")
             }
             Ailment::Nat => own("unanswered") && about("unreachable"),

@@ -156,8 +156,6 @@ pub struct World<A: Application> {
     aims: Vec<Aim>,
     /// Time of the last election.
     elected_at: u64,
-    /// Time at which a leader last told its successor to campaign.
-    handed_over_at: u64,
     arrivals: Arrivals,
     checkers: Checkers,
     history: History,
@@ -210,7 +208,6 @@ impl<A: Application> World<A> {
             ailment: None,
             aims: Vec::new(),
             elected_at: 0,
-            handed_over_at: 0,
             app,
             seed,
             now: 0,

@@ -42,9 +42,6 @@ impl<A: Application> World<A> {
     /// Strikes if an output of a host is the awaited step. Returns whether the output is lost.
     pub(super) fn strike_at_output(&mut self, host: u64, output: &Output) -> bool {
         let Some(transition) = transition_of(output) else { return false };
-        if transition == Transition::HandOver {
-            self.handed_over_at = self.now;
-        }
         let Output::Send { to, .. } = output else {
             // A step without a message has only its node to lose.
             if self.strike(host, transition, None) {

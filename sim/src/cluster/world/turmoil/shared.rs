@@ -29,7 +29,7 @@ pub(super) struct Shared<A> {
     pub(super) renewals: Renewals,
     pub(super) enrolled: Enrolled,
     pub(super) history: Arc<Mutex<History>>,
-    /// Flight recordings of the processes that have ended.
+    /// Flight recordings of the processes, up to their end or that of the workload.
     pub(super) tapes: Arc<Mutex<Vec<Tape>>>,
     /// Last applied index of each node's state machine and its state there, recorded once the workload is over.
     pub(super) states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,

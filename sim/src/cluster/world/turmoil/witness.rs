@@ -25,6 +25,10 @@ impl<A> Witness<A> {
         let ring = shared.site.shape.records_flights.then(|| Flights::of(shared.site.seed).ring());
         Witness { node, shared, ring }
     }
+
+    fn end_recording(&mut self) {
+        lock(&self.shared.tapes).extend(self.ring.take().and_then(|mut ring| ring.take(Reason::Asked)));
+    }
 }
 
 impl<A, S: StateMachine> Observer<S> for Witness<A> {
@@ -50,9 +54,12 @@ impl<A, S: StateMachine> Observer<S> for Witness<A> {
         if let Some(ring) = &mut self.ring {
             ring.settled(node);
         }
+        if self.shared.stage.phase() < Phase::Over {
+            return;
+        }
+        self.end_recording();
         // While an order is in progress, the state is ahead of the applied index.
-        let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_task().is_none();
-        if let Some(indexes) = node.indexes().filter(|_| is_final) {
+        if let (Some(indexes), None) = (node.indexes(), node.pending_task()) {
             let mut states = lock(&self.shared.states);
             if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {
                 states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));
@@ -63,6 +70,6 @@ impl<A, S: StateMachine> Observer<S> for Witness<A> {
 
 impl<A> Drop for Witness<A> {
     fn drop(&mut self) {
-        lock(&self.shared.tapes).extend(self.ring.as_mut().and_then(|ring| ring.take(Reason::Asked)));
+        self.end_recording();
     }
 }
