@@ -104,7 +104,7 @@ mod tests {
         let (mut run, mut sweep) = (Tally::default(), Tally::default());
         run.judge(Rule::Availability, 1000);
         let is_idle =
-            |sweep: &Tally| sweep.idle_rules(16, WorldKind::Pure).contains(&(Rule::Availability, 2));
+            |sweep: &Tally| sweep.idle_rules(25, WorldKind::Pure).contains(&(Rule::Availability, 2));
         sweep.add(&run);
         assert!(is_idle(&sweep));
         sweep.add(&run);

@@ -292,7 +292,8 @@ impl<'a> Plan<'a> {
         self.need_partitions();
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
-        let mut begins = self.stream.between(6000, 10_000);
+        // A node trusts its clock from the second reading on, after 10 s.
+        let mut begins = self.stream.between(6000, 14_000);
         while begins + SET_RIGHT_WITHIN < self.shape.faults_until {
             let ends = begins + self.stream.between(200, SET_RIGHT_WITHIN);
             let node = self.stream.between(1, self.shape.nodes + 1);
