@@ -95,23 +95,26 @@ fn joining_with_a_token_is_deterministic() {
     assert_eq!(first, second);
 }
 
-/// Iterates over the seeds of the cheaper runs, beginning with a long one.
-fn seeds_without_trial() -> impl Iterator<Item = u64> {
-    (3..).filter(|seed| Scenario::draw(*seed, WorldKind::Pure).shape.trial.is_none())
+/// Iterates over the cheaper runs whose state is in memory, and can thus be copied.
+fn copyable_scenarios() -> impl Iterator<Item = Scenario> {
+    let scenarios = (4..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
+    scenarios.filter(|scenario| scenario.shape.trial.is_none() && scenario.shape.on_disk.is_none())
 }
 
 /// Whoever goes on from an image goes on as if nothing had happened (the second law of flights). Tries it at random
 /// moments of a run, with all nodes: while they write, elect, copy snapshots, and after each crash and restart.
 #[test]
 fn nodes_behave_identically_after_a_serialization_round_trip() {
-    for seed in seeds_without_trial().take(IMAGES_OF_SEEDS) {
-        let mut scenario = Scenario::draw(seed, WorldKind::Pure);
+    for mut scenario in copyable_scenarios().take(IMAGES_OF_SEEDS) {
+        let seed = scenario.seed;
         if scenario.shape.uses_transactions() {
             // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
             scenario.shape.program = Program::Map;
         }
         // A copy of a node does not continue the recording of the original.
         scenario.shape.records_flights = false;
+        // Nor does it continue its exports.
+        scenario.shape.backs_up = false;
         // A state that cannot be decoded cannot be copied.
         scenario.faults.retain(|window| window.fault != Fault::UnreadableState);
         let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());

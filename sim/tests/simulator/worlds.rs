@@ -178,6 +178,7 @@ fn run_without_faults_uses_no_exemption_that_presumes_one() {
         CalmHosts,
         EndsWhenServed,
         LightLoad,
+        SlowProgress,
     ];
     let of_calls = [
         SessionsFull,
@@ -192,7 +193,8 @@ fn run_without_faults_uses_no_exemption_that_presumes_one() {
     let allowed = [&of_shape[..], &of_calls, &of_upgrades].concat();
     for seed in 4..64 {
         let scenario = Scenario { faults: Vec::new(), ..Scenario::draw(seed, WorldKind::Pure) };
-        if scenario.shape.successors > 0 || scenario.shape.upgrade_at > 0 {
+        // These stop nodes without a fault in the plan.
+        if scenario.shape.successors > 0 || scenario.shape.upgrade_at > 0 || scenario.shape.has_embedder {
             continue;
         }
         let report = rivven_sim::world::run(&scenario, Options { is_untraced: true, ..Options::default() });

@@ -152,7 +152,8 @@ impl Phases {
         }
         if now >= shape.ends {
             // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
-            let advanced = self.obstacle.1.min((shape.ends + shape.ends / 2).saturating_sub(shape.service_bound()));
+            let advanced =
+                self.obstacle.1.min((shape.ends + shape.ends / 2).saturating_sub(shape.service_bound()));
             // A request, also one for the health, may wait for the result of a job.
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };

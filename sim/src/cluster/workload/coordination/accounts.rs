@@ -10,7 +10,6 @@ use rivven_cluster::kv::{
 };
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::primitives::to_u64;
-use rivven_cluster::raft::BIRTH;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::timeout;
 
@@ -200,11 +199,9 @@ impl Accountant<'_> {
             });
         }
         // Before the first transaction, a page has no index.
-        if page.at > BIRTH.index {
-            actor.claim(When::At(page.at), read, |(range, page), state| {
-                Some(!state.has_history || begins(page, &state.entries(range)?))
-            });
-        }
+        actor.claim(When::At(page.at), read, |(range, page), state| {
+            Some(!state.has_history || begins(page, &state.entries(range)?))
+        });
         self.learn(page);
     }
 
@@ -257,7 +254,6 @@ impl Accountant<'_> {
             (Names::default().own(host).name(), Request::QueryStale { query: key.clone() });
         if let Reply::Answer { applied, answer } = self.keys.client.request(&address, request).await.ok()?
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)
-            && applied > BIRTH.index
         {
             self.actor
                 .claim(When::At(applied), value, move |value, state| state.has_value(&key, value.as_ref()));
