@@ -107,8 +107,8 @@ fn copyable_scenarios() -> impl Iterator<Item = Scenario> {
 fn nodes_behave_identically_after_a_serialization_round_trip() {
     for mut scenario in copyable_scenarios().take(IMAGES_OF_SEEDS) {
         let seed = scenario.seed;
-        if scenario.shape.uses_transactions() {
-            // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
+        // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
+        if scenario.shape.uses_transactions() || scenario.shape.explorers > 0 || scenario.shape.blunders {
             scenario.shape.program = Program::Map;
         }
         // A copy of a node does not continue the recording of the original.
