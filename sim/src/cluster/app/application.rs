@@ -81,7 +81,7 @@ pub trait Application: Clone {
     /// The state machine that every node runs.
     type Machine: StateMachine;
     /// The state that a client keeps between its calls.
-    type Memory: Default;
+    type Memory: Clone + Default;
 
     /// Creates the initial state machine of a node. Every call must return the same state.
     fn machine(&self) -> Self::Machine;

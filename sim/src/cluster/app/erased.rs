@@ -122,6 +122,7 @@ impl<'a, A: Application + 'a> AnyApplication<'a> for Rc<A> {
     }
 }
 
+#[derive(Clone)]
 struct WithApp<A, T> {
     app: Rc<A>,
     value: T,
@@ -173,6 +174,7 @@ impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
 pub(crate) trait AnyMemory<'a> {
     fn call(&mut self, ticket: Ticket, choices: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);
+    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a>;
 }
 
 impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
@@ -182,5 +184,15 @@ impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
 
     fn told(&mut self, call: &Call, answer: &[u8]) {
         self.app.told(&mut self.value, call, answer);
+    }
+
+    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+        Box::new(self.clone())
+    }
+}
+
+impl<'a> Clone for Box<dyn AnyMemory<'a> + 'a> {
+    fn clone(&self) -> Self {
+        self.copy()
     }
 }
