@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::driver::{Folder as _, Owner, Storage, StorageError};
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::{LogIndex, Offset, PartitionId};
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Durable, StartError, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
@@ -14,7 +14,6 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
-use super::decay::Decay;
 use super::listing::Listing;
 use super::stored::{Image, InterruptedWrite, StoredDisk};
 use crate::cluster::scenario::shape::Store;
@@ -37,8 +36,8 @@ enum LogDisk {
     Stored(Box<StoredDisk>),
 }
 
-#[derive(Clone, Default)]
-pub(super) struct BatchDisk {
+#[derive(Default)]
+struct BatchDisk {
     durable: Durable,
     /// Records of the partitions.
     records: Logs<Bytes>,
@@ -165,10 +164,10 @@ impl NodeDisk {
             }
             LogDisk::Stored(disk) => {
                 // This is damage, which does not go through the faulty device. The next start meets its faults.
-                let faults = disk.disk_faults();
-                disk.set_disk_faults(DiskFaults::default());
+                let faults = disk.medium.disk_faults();
+                disk.medium.set_disk_faults(DiskFaults::default());
                 let result = disk.set_aside();
-                disk.set_disk_faults(faults);
+                disk.medium.set_disk_faults(faults);
                 result
             }
         }
@@ -201,10 +200,8 @@ impl NodeDisk {
     /// Completes the save of a snapshot.
     pub(super) fn complete_save(&mut self) {
         if let LogDisk::Stored(disk) = &mut self.log {
-            disk.settle();
-        }
-        if let Some((damage, _)) = self.stored().and_then(StoredDisk::snapshots) {
-            damage.complete_save();
+            disk.medium.settle();
+            disk.listing.snapshots.complete_save();
         }
     }
 
@@ -226,10 +223,7 @@ impl NodeDisk {
 
     /// Checks whether the write in progress renames files.
     pub(super) fn is_renaming(&self) -> bool {
-        match &self.log {
-            LogDisk::Batches(_) => false,
-            LogDisk::Stored(disk) => disk.is_renaming(),
-        }
+        self.folder().is_some_and(SimFolder::is_renaming)
     }
 
     /// Ends the process, and decides what happens to the write in progress.
@@ -245,7 +239,7 @@ impl NodeDisk {
     pub(super) fn image(&self) -> Image {
         match &self.log {
             LogDisk::Batches(disk) => Image::Durable(Box::new((disk.durable.clone(), disk.records.clone()))),
-            LogDisk::Stored(disk) => disk.image(),
+            LogDisk::Stored(disk) => disk.medium.image(),
         }
     }
 
@@ -265,14 +259,11 @@ impl NodeDisk {
 
     /// Returns the files of a segment log. Other disks have none.
     pub(super) fn files(&self) -> Vec<(String, Vec<u8>)> {
-        match self.image() {
-            Image::Files(files) => files.to_files(),
-            Image::Durable(_) | Image::Blocks(_) => Vec::new(),
-        }
+        self.folder().map(|folder| folder.image().to_files()).unwrap_or_default()
     }
 
     pub(super) fn current_segment(&mut self) -> Option<u64> {
-        self.stored()?.folder()?.current_segment()
+        self.folder()?.current_segment()
     }
 
     /// Replaces the files of a segment log. The process must have ended.
@@ -302,13 +293,19 @@ impl NodeDisk {
 
     /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
     pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
-        match &mut self.log {
-            LogDisk::Batches(_) => 0,
-            LogDisk::Stored(disk) => disk.rot(random),
+        self.stored().map_or(0, |disk| disk.medium.rot(random))
+    }
+
+    /// Returns the folder of a segment log.
+    fn folder(&self) -> Option<&SimFolder> {
+        match &self.log {
+            LogDisk::Batches(_) => None,
+            LogDisk::Stored(disk) => disk.medium.folder(),
         }
     }
 
-    fn stored(&mut self) -> Option<&mut StoredDisk> {
+    /// Returns the production store, unless the disk is a list of batches.
+    pub(super) fn stored(&mut self) -> Option<&mut StoredDisk> {
         match &mut self.log {
             LogDisk::Batches(_) => None,
             LogDisk::Stored(disk) => Some(disk.as_mut()),
@@ -324,7 +321,7 @@ impl NodeDisk {
     pub(super) fn finish_tidying(&mut self) {
         if let Some(disk) = self.stored() {
             while disk.tidy() {}
-            disk.settle();
+            disk.medium.settle();
         }
     }
 
@@ -354,66 +351,46 @@ impl NodeDisk {
 
     /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
     pub(super) fn limit(&mut self, room: Option<u64>) {
-        if let Some(folder) = self.stored().and_then(|disk| disk.folder()) {
+        if let Some(folder) = self.folder() {
             folder.limit(room);
         }
     }
 
     /// Checks whether that limit has refused a write since the store was opened.
     pub(super) fn has_lacked_room(&mut self) -> bool {
-        self.stored().and_then(|disk| disk.folder()).is_some_and(SimFolder::has_lacked_room)
+        self.folder().is_some_and(SimFolder::has_lacked_room)
     }
 
     /// Returns the batches of records in a production store.
     pub(super) fn listing(&self) -> Option<&Listing> {
         match &self.log {
             LogDisk::Batches(_) => None,
-            LogDisk::Stored(disk) => Some(disk.listing()),
-        }
-    }
-
-    /// Does the same as [`Decay::aim`]. A process must run.
-    pub(super) fn aim(
-        &mut self,
-        owner: &Owner,
-        batch: (PartitionId, Offset),
-        is_hole: bool,
-    ) -> Option<Decay> {
-        self.stored()?.aim(owner, batch, is_hole)
-    }
-
-    pub(super) fn decay(&mut self, decay: Decay) {
-        if let Some(disk) = self.stored() {
-            disk.decay(decay);
+            LogDisk::Stored(disk) => Some(&disk.listing),
         }
     }
 
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
     pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
-        self.stored()
-            .and_then(StoredDisk::snapshots)
-            .and_then(|(damage, folder)| damage.strike(folder, pick))
-            .is_some()
+        let Some(StoredDisk { medium, listing, .. }) = self.stored() else { return false };
+        medium.folder().is_some_and(|folder| listing.snapshots.strike(folder, pick).is_some())
     }
 
     /// Records that the node has reported the repair.
     pub(super) fn has_repaired_snapshot(&mut self, index: LogIndex) {
-        if let Some((damage, _)) = self.stored().and_then(StoredDisk::snapshots) {
-            damage.repaired(index);
+        if let Some(disk) = self.stored() {
+            disk.listing.snapshots.repaired(index);
         }
     }
 
     /// Checks whether the file of a snapshot is still damaged.
     pub(super) fn has_damaged_snapshot(&self) -> bool {
-        let LogDisk::Stored(disk) = &self.log else { return false };
-        let damage = &disk.listing().snapshots;
-        disk.folder().is_some_and(|folder| damage.is_in(folder, damage.current))
+        let Some((folder, listing)) = self.folder().zip(self.listing()) else { return false };
+        listing.snapshots.is_in(folder, listing.snapshots.current)
     }
 
     /// Checks whether a gap has replaced a segment with a hole.
     pub(super) fn has_replaced_a_hole(&mut self) -> bool {
-        let Some((folder, listing)) = self.stored().and_then(|disk| Some((disk.folder()?, disk.listing())))
-        else {
+        let Some((folder, listing)) = self.folder().zip(self.listing()) else {
             return false;
         };
         listing.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
@@ -421,7 +398,7 @@ impl NodeDisk {
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
     pub(super) fn lose_checkpoint(&mut self) {
-        if let Some(folder) = self.stored().and_then(|disk| disk.folder()) {
+        if let Some(folder) = self.folder() {
             let _ = folder.attach().remove("checkpoint");
             folder.settle();
         }
@@ -431,7 +408,7 @@ impl NodeDisk {
     pub(super) fn disk_faults(&self) -> DiskFaults {
         match &self.log {
             LogDisk::Batches(disk) => disk.disk_faults,
-            LogDisk::Stored(disk) => disk.disk_faults(),
+            LogDisk::Stored(disk) => disk.medium.disk_faults(),
         }
     }
 
@@ -442,7 +419,7 @@ impl NodeDisk {
         self.database.set_faults(disk_faults);
         match &mut self.log {
             LogDisk::Batches(disk) => disk.disk_faults = disk_faults,
-            LogDisk::Stored(disk) => disk.set_disk_faults(disk_faults),
+            LogDisk::Stored(disk) => disk.medium.set_disk_faults(disk_faults),
         }
     }
 }

@@ -20,7 +20,6 @@ use rivven_cluster::time::WallSeconds;
 
 use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
 use super::listing::{Listing, has_forgotten};
-use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
@@ -48,7 +47,6 @@ pub(super) trait Medium: Send {
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
     fn set_aside(&self) -> Result<(), StorageError>;
     fn settle(&self);
-    fn is_renaming(&self) -> bool;
     fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
     fn image(&self) -> Image;
     fn replace(&self, image: Image);
@@ -70,7 +68,7 @@ pub(super) enum InterruptedWrite {
 }
 
 pub(super) struct StoredDisk {
-    medium: Box<dyn Medium>,
+    pub(super) medium: Box<dyn Medium>,
     store: Option<Box<dyn Storage>>,
     in_flight: Option<Result<(), StorageError>>,
     /// A batch that the disk has not begun to write.
@@ -79,7 +77,7 @@ pub(super) struct StoredDisk {
     is_set_aside: bool,
     /// First error of a write or of maintenance in this process. No write follows it.
     failure: Option<StorageError>,
-    listing: Listing,
+    pub(super) listing: Listing,
 }
 
 impl StoredDisk {
@@ -213,10 +211,6 @@ impl StoredDisk {
         Ok(())
     }
 
-    pub(super) fn settle(&mut self) {
-        self.medium.settle();
-    }
-
     pub(super) fn complete(&mut self) -> Result<(), StorageError> {
         self.catch_up();
         self.medium.settle();
@@ -264,14 +258,7 @@ impl StoredDisk {
         }
     }
 
-    pub(super) fn folder(&self) -> Option<&SimFolder> {
-        self.medium.folder()
-    }
-
-    pub(super) fn listing(&self) -> &Listing {
-        &self.listing
-    }
-
+    /// Does the same as [`Decay::aim`]. A process must run.
     pub(super) fn aim(
         &mut self,
         owner: &Owner,
@@ -293,17 +280,8 @@ impl StoredDisk {
         }
     }
 
-    /// Returns the damage to the snapshots of a segment log, with its folder.
-    pub(super) fn snapshots(&mut self) -> Option<(&mut SnapshotDamage, &SimFolder)> {
-        Some((&mut self.listing.snapshots, self.medium.folder()?))
-    }
-
     pub(super) fn is_busy(&self) -> bool {
         self.in_flight.is_some() || self.late.is_some()
-    }
-
-    pub(super) fn is_renaming(&self) -> bool {
-        self.medium.is_renaming()
     }
 
     pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
@@ -321,26 +299,10 @@ impl StoredDisk {
         }
     }
 
-    pub(super) fn image(&self) -> Image {
-        self.medium.image()
-    }
-
     pub(super) fn replace(&mut self, image: Image) {
         self.is_set_aside &= !image.is_empty();
         self.listing = Listing::new(!image.is_empty());
         self.medium.replace(image);
-    }
-
-    pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
-        self.medium.rot(random)
-    }
-
-    pub(super) fn disk_faults(&self) -> DiskFaults {
-        self.medium.disk_faults()
-    }
-
-    pub(super) fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
-        self.medium.set_disk_faults(disk_faults);
     }
 }
 
@@ -388,10 +350,6 @@ impl Medium for Device {
 
     fn settle(&self) {
         Device::settle(self);
-    }
-
-    fn is_renaming(&self) -> bool {
-        false
     }
 
     fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
@@ -470,10 +428,6 @@ impl Medium for SimFolder {
 
     fn settle(&self) {
         SimFolder::settle(self);
-    }
-
-    fn is_renaming(&self) -> bool {
-        SimFolder::is_renaming(self)
     }
 
     fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {

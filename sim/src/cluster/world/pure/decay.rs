@@ -78,16 +78,15 @@ impl<A: Application> World<A> {
         let place_of_batch = usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own.len()));
         let Some(batch) = place_of_batch.and_then(|place| own.iter().nth(place)) else { return false };
         let owner = owner(self.identity(node));
-        let Some(decay) = self.host(node).disk.aim(&owner, *batch, pick.is_multiple_of(8)) else {
-            return false;
-        };
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != place(node));
         let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.listing()?.intact())).collect();
-        let has_copies =
-            |batch| intact.iter().filter(|all| all.contains(batch)).count() >= self.copies_to_keep();
+        let copies = self.copies_to_keep();
+        let Some(disk) = self.host(node).disk.stored() else { return false };
+        let Some(decay) = disk.aim(&owner, *batch, pick.is_multiple_of(8)) else { return false };
+        let has_copies = |batch| intact.iter().filter(|all| all.contains(batch)).count() >= copies;
         let may_decay = decay.lost.iter().all(has_copies);
         if may_decay {
-            self.host(node).disk.decay(decay);
+            disk.decay(decay);
         }
         may_decay
     }
