@@ -110,7 +110,10 @@ impl NodeDisk {
     pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
         match &mut self.log {
             LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
-            LogDisk::Stored(disk) => disk.recover(owner, wall),
+            LogDisk::Stored(disk) => {
+                let held = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall);
+                disk.end_command(held)
+            }
         }
     }
 
@@ -120,12 +123,10 @@ impl NodeDisk {
         owner: &Owner,
         machine: &mut dyn StateMachine,
     ) -> Result<Copy, BackupError> {
+        let durable = self.read_all(owner)?;
         match &mut self.log {
-            LogDisk::Batches(disk) => {
-                let durable = disk.durable.clone();
-                offline::copy((disk.as_mut(), machine), owner, durable)
-            }
-            LogDisk::Stored(disk) => disk.back_up(owner, machine),
+            LogDisk::Batches(disk) => offline::copy((disk.as_mut(), machine), owner, durable),
+            LogDisk::Stored(disk) => disk.end_command(disk.medium.copy(owner, machine, durable)),
         }
     }
 
@@ -142,7 +143,12 @@ impl NodeDisk {
             LogDisk::Batches(disk) => {
                 offline::restore(owner, (copy, database), wall, |backup| backup.restore(disk.as_mut()))
             }
-            LogDisk::Stored(disk) => disk.restore(owner, (copy, database), wall),
+            LogDisk::Stored(disk) => {
+                let held = offline::restore(owner, (copy, database), wall, |backup| {
+                    disk.medium.restore(owner, backup)
+                });
+                disk.end_command(held)
+            }
         }
     }
 

@@ -15,15 +15,14 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
-use rivven_cluster::state_machine::{self, StateMachine};
-use rivven_cluster::time::WallSeconds;
+use rivven_cluster::state_machine::StateMachine;
 
 use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
 use super::listing::{Listing, has_forgotten};
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
-use crate::cluster::storage::offline::{self, Copy, Held};
+use crate::cluster::storage::offline::{self, Copy};
 use crate::cluster::storage::resumed::with_batches;
 
 /// The simulated medium that holds a store: a block device or a folder.
@@ -93,11 +92,12 @@ impl StoredDisk {
         }
     }
 
-    /// Cuts the power right after the command of an operator. All that the command did must be durable.
-    fn end_command(&self) {
+    /// Cuts the power right after the command of an operator, and returns its result. All that it did must be durable.
+    pub(super) fn end_command<T>(&self, result: T) -> T {
         self.medium.settle();
         let (cut, mut random) = offline::power_loss();
         self.medium.cut(cut, &mut random);
+        result
     }
 
     /// Writes the batch that is late.
@@ -119,37 +119,6 @@ impl StoredDisk {
 
     fn store(&mut self) -> &mut dyn Storage {
         self.store.as_deref_mut().expect("a running process has opened its store")
-    }
-
-    /// Does the same as [`offline::recover`].
-    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
-        let held = offline::recover(self.medium.open_offline(owner)?.as_mut(), owner, wall);
-        self.end_command();
-        held
-    }
-
-    /// Does the same as [`offline::copy`].
-    pub(super) fn back_up(
-        &mut self,
-        owner: &Owner,
-        machine: &mut dyn StateMachine,
-    ) -> Result<Copy, BackupError> {
-        let durable = self.read_all(owner)?;
-        let copy = self.medium.copy(owner, machine, durable);
-        self.end_command();
-        copy
-    }
-
-    /// Does the same as [`offline::restore`].
-    pub(super) fn restore(
-        &mut self,
-        owner: &Owner,
-        copy: (&Copy, Option<&state_machine::Stored>),
-        wall: WallSeconds,
-    ) -> Result<Held, BackupError> {
-        let held = offline::restore(owner, copy, wall, |backup| self.medium.restore(owner, backup));
-        self.end_command();
-        held
     }
 
     /// Reads the durable state while no process runs.
