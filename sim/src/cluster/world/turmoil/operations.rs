@@ -6,20 +6,15 @@ use rivven_cluster::time::WallSeconds;
 use turmoil::Sim;
 
 use super::run::Run;
-use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
+use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::hosts::clock::WALL;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 
-impl<A> Run<A>
-where
-    A: Application + Send + Sync + 'static,
-    A::Machine: Send,
-    A::Memory: Send,
-{
+impl Run {
     /// Empties the data folder of each founder that keeps the cluster from forming.
     pub(super) fn help_to_form(&mut self, sim: &mut Sim<'_>) {
         let founders = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
@@ -130,7 +125,7 @@ where
     }
 
     /// Returns the application, and the release that is installed on a host.
-    fn binary(&self, host: u64) -> (&A, u16) {
+    fn binary(&self, host: u64) -> (&DefaultApp, u16) {
         (&self.shared.app, lock(&self.shared.roster).release(host, self.now))
     }
 

@@ -5,18 +5,12 @@ use turmoil::Sim;
 
 use super::run::Run;
 use super::shared::host_name;
-use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::stage::HostCommand;
 use crate::kit::faults::Fault;
 use crate::reachable;
 
-impl<A> Run<A>
-where
-    A: Application + Send + Sync + 'static,
-    A::Machine: Send,
-    A::Memory: Send,
-{
+impl Run {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
         lock(&self.shared.site.checkers).note_time_of_leases(self.now * 1_000_000);

@@ -6,15 +6,9 @@ use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::run::Run;
-use crate::cluster::app::Application;
 use crate::cluster::world::phases::INTERVAL;
 
-impl<A> Run<A>
-where
-    A: Application + Send + Sync + 'static,
-    A::Machine: Send,
-    A::Memory: Send,
-{
+impl Run {
     /// Ends the present quiet phase if its work is done.
     pub(super) fn end_phase(&mut self) {
         let shape = &mut self.scenario.shape;

@@ -14,7 +14,6 @@ use super::clients::run_clients;
 use super::host::run_node;
 use super::renewal::Renewals;
 use super::shared::{Installation, Shared, host_name};
-use crate::cluster::app::Application;
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
@@ -40,7 +39,7 @@ const PATIENCE: u64 = 200;
 /// Runs a scenario with a tick of one millisecond.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
     let _knobs = scenario.shape.knobs().enter();
-    let mut run = Run::prepare(scenario, DefaultApp::new(&scenario.shape), options);
+    let mut run = Run::prepare(scenario, options);
     run.play();
     run.report(report);
 }
@@ -69,9 +68,9 @@ pub(super) struct Operation {
     pub(super) founder: Option<usize>,
 }
 
-pub(super) struct Run<A> {
+pub(super) struct Run {
     pub(super) scenario: Scenario,
-    pub(super) shared: Shared<A>,
+    pub(super) shared: Shared<DefaultApp>,
     hosts: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,
@@ -90,13 +89,9 @@ pub(super) struct Run<A> {
     undecided: bool,
 }
 
-impl<A> Run<A>
-where
-    A: Application + Send + Sync + 'static,
-    A::Machine: Send,
-    A::Memory: Send,
-{
-    fn prepare(scenario: &Scenario, app: A, options: Options) -> Run<A> {
+impl Run {
+    fn prepare(scenario: &Scenario, options: Options) -> Run {
+        let app = DefaultApp::new(&scenario.shape);
         let (seed, shape) = (scenario.root(), scenario.shape.clone());
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
