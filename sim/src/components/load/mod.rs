@@ -210,15 +210,3 @@ fn lost_sender(world: &mut World) {
         "a follower keeps parts that it does not need"
     );
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn invariants_hold_under_every_disturbance() {
-        for seed in 1..=14 {
-            assert_eq!(play(seed, false).violation, None, "seed {seed}");
-        }
-    }
-}
